@@ -1,4 +1,4 @@
-//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `push` and `import`,
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `push` and `import`,
 //! and for Skald's analyses `errors` and `runs`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
@@ -50,7 +50,6 @@ mod reporter;
 mod response;
 mod runs;
 mod search;
-mod series;
 mod session;
 mod status;
 mod table;
@@ -86,8 +85,6 @@ pub enum Command {
     Tail(tail::Args),
     /// List label names, or the values of one label.
     Labels(labels::Args),
-    /// List streams.
-    Series(series::Args),
     /// Group errors and stack traces by kind.
     Errors(errors::Args),
     /// Show how jobs ended and why, from log files or from the server.
@@ -193,7 +190,6 @@ impl Command {
             Command::Query(args) => &args.connection,
             Command::Tail(args) => &args.connection,
             Command::Labels(args) => &args.connection,
-            Command::Series(args) => &args.connection,
             Command::Errors(args) => &args.connection,
             Command::Runs(args) => &args.connection,
             Command::Status(args) => &args.connection,
@@ -207,7 +203,6 @@ impl Command {
         match self {
             Command::Tail(args) => tail::run(args, session).await?,
             Command::Labels(args) => labels::run(args, session).await?,
-            Command::Series(args) => series::run(args, session).await?,
             Command::Errors(args) => errors::run(args, session).await?,
             Command::Runs(args) => return runs::run(args, session).await,
             Command::Mcp(_) => mcp::run(session).await?,

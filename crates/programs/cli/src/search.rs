@@ -144,7 +144,7 @@ async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> 
         [] => Some(
             "The search matches some lines. A word is looked for only in their text; service:NAME selects a service.",
         ),
-        _ => is_dead_end.then_some("`skald labels` and `skald series` show what is there."),
+        _ => is_dead_end.then_some("`skald labels` and `skald labels NAME` show what is there."),
     };
 
     let mut sentences = Vec::new();

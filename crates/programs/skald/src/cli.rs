@@ -97,13 +97,8 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
         "patterns" => Some("use the Patterns tab of the web UI, or /api/v1/patterns"),
         "compare" | "diff" => Some("use the Compare tab of the web UI, or tick two runs on its Runs page"),
-        "searches" => Some("use the menu Saved of the web UI, or /api/v1/searches"),
-        "stats" | "cost" | "retention" => Some("use the Cost tab of the web UI, or /api/v1/cost"),
-        "series" if has("--analyze-labels") => Some("to see the values of a label, use `skald labels NAME`"),
-        "rules" if has("backfill") || has("eval") => Some("run the rule's expression with `skald query`"),
-        "block" => Some("use `skald table files` to list blocks, and `skald table check` to verify them"),
-        "table" if has("export") => Some("to copy a table, use `skald backup --tenant NAME`"),
-        "table" if has("fields") => Some("use /api/v1/field-columns, or `skald query --explain`"),
+        "stats" | "cost" => Some("use the Cost tab of the web UI, or /api/v1/cost"),
+        "series" => Some("use `skald labels NAME --selector SELECTOR`, or /loki/api/v1/series"),
         _ => None,
     }
 }
@@ -323,16 +318,9 @@ mod tests {
             "run python3 train.py",
             "patterns",
             "compare",
-            "searches",
             "stats",
             "cost",
-            "series --analyze-labels",
-            "rules backfill rules.yaml",
-            "rules eval rules.yaml",
-            "block inspect a.parquet",
-            "retention plan",
-            "table export",
-            "table fields",
+            "series",
         ] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
             assert!(

@@ -81,8 +81,7 @@ to view them: skald query '{app="demo", env="test"}' --from "#;
     let labels = client_stdout(&server, &["labels"], "");
     assert!(labels.lines().any(|name| name == "app") && labels.lines().any(|name| name == "env"), "{labels}");
     assert_eq!(client_stdout(&server, &["labels", "app"], ""), "demo\n");
-    let series = client_stdout(&server, &["series", r#"{app="demo"}"#], "");
-    assert!(series.contains(r#"app="demo", env="test""#), "{series}");
+    assert_eq!(client_stdout(&server, &["labels", "env", "--selector", r#"{app="demo"}"#], ""), "test\n");
 }
 
 #[test]
@@ -198,7 +197,7 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
 
     server.push(&[(now() - 60_000_000_000, "one"), (now() - 60_000_000_000, "two")]);
     let values = "The values of the label app are test.";
-    for command in ["query", "errors", "series"] {
+    for command in ["query", "errors"] {
         assert_contains(&said(&[command, "app:shop"]), &["searched: ", "shop", values]);
     }
     for (arguments, expected) in [

@@ -15,7 +15,7 @@ const GROUPS: [Group; 7] = [
     },
     Group { heading: "Operate a server", commands: &["status", "config", "auth", "health"] },
     Group { heading: "Send logs", commands: &["collect", "import"] },
-    Group { heading: "Explore logs", commands: &["labels", "series", "mcp"] },
+    Group { heading: "Explore logs", commands: &["labels", "mcp"] },
     Group { heading: "Alert", commands: &["rules"] },
     Group { heading: "Manage stored data", commands: &["tenant", "backup", "restore", "table"] },
     Group { heading: "Other", commands: &["version", "completions", "man"] },

@@ -41,13 +41,9 @@ fn process_without_wal_of_its_predecessor_reports_missing_entries() {
     server.wait_for_body("/loki/api/v1/labels", LOSS_WARNING);
 
     server.push_aged("app", 0, &["kept"]).flush();
-    for command in ["query", "series"] {
-        let output = crate::support::run(&[
-            command,
-            r#"{app="app"}"#,
-            "--addr",
-            &format!("http://{}", server.address()),
-        ]);
+    for (command, argument) in [("query", r#"{app="app"}"#), ("labels", "app")] {
+        let output =
+            crate::support::run(&[command, argument, "--addr", &format!("http://{}", server.address())]);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(errors.matches(LOSS_WARNING).count(), 1, "{command}: {errors}");
     }
