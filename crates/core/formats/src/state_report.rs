@@ -30,6 +30,8 @@ pub const LABEL: &str = "stream";
 pub const LABEL_VALUE: &str = "run_state";
 /// The name of the label that tells the lines of a run's commands apart, because commands can run side by side.
 pub const COMMAND_LABEL: &str = "command_id";
+/// The reason of a command that has got `SIGTERM`, and does not know why. Another rank of its launch may.
+pub const TERMINATED: &str = "SIGTERM";
 /// How often a report is repeated while its state is not final. A reader thus knows that it still holds.
 pub const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// Text that only the lines of an [`Occasion::Repetition`] contain.

@@ -255,6 +255,18 @@ def sweep(site):
     return f"stalled: {event['cause']}"
 
 
+def stopped_from_outside(site):
+    script = f"{trial(site, 1)}; {trial(site, 900, tasks=4)}"
+    cancelled, timed_out = [site.submit("wrapped", script, "--ntasks=4", option) for option in ["--time=60", "--time=1"]]
+    wait_until("the first steps", lambda: site.lines(f'{{job_id="{cancelled}"}} |= "step=3 "'), 300, period=1)
+    subprocess.run(["scancel", cancelled], check=True)
+
+    site.wait_for(cancelled, event="ended", status="cancelled")
+    event, _ = site.wait_for(timed_out, event="ended", status="failed", category="time_limit")
+    assert "failed" not in [event["status"] for event in site.events(cancelled)], site.events(cancelled)
+    return event["cause"]
+
+
 def task_files(site):
     rank = f"RANK=$SLURM_PROCID WORLD_SIZE=2 MASTER_ADDR=127.0.0.1 MASTER_PORT={free_port()} exec {sys.executable} train.py raise 4"
     job = site.submit("tasks", f"srun --output %x-%j-%t.out bash -c '{rank}'", "--nodes=2", nodes="gpu[1-2]")
@@ -308,7 +320,7 @@ def run(scenario, site):
 
 
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, wrapped, sweep, task_files, bad_node, node_down, foreign_file]}
+    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, wrapped, sweep, stopped_from_outside, task_files, bad_node, node_down, foreign_file]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=lambda path: Path(path).resolve())
     parser.add_argument("--only", action="append", choices=scenarios)

@@ -31,6 +31,8 @@ const BETWEEN_STEPS: Duration = Duration::from_mins(30);
 const AFTER_ANNOUNCEMENT: Duration = Duration::from_hours(2);
 /// For a run that has shown no rhythm.
 const WITHOUT_RHYTHM: Duration = Duration::from_hours(4);
+/// A job that is requeued, and on which only its commands report, is lost after this time.
+const IN_QUEUE: Duration = Duration::from_hours(24);
 /// A hang is also this many times as long as the usual time between steps, which a busy file system can multiply.
 const STEP_FACTOR: u32 = 10;
 /// A process that is killed loses its buffered output, so its log seems to end earlier than it did.
@@ -118,7 +120,8 @@ pub(crate) fn without_signs_of_life(
     let job = circumstances.evidence.job.as_ref().filter(|job| job.is_repeated)?;
     let last_sign = job.observed.max(last_write(circumstances).unwrap_or_default());
     let last = last_output(timeline).or(timeline.events.last())?;
-    (circumstances.now.since(last_sign) > MIN_HANG_TIME).then(|| Finding {
+    let allowed = if job.is_unattended() { IN_QUEUE } else { MIN_HANG_TIME };
+    (circumstances.now.since(last_sign) > allowed).then(|| Finding {
         message: format!("lost: no sign of life after {}; its machine or its agent may be down", place(last)),
         ..finding(timeline, last, Duration::ZERO)
     })

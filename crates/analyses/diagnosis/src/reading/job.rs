@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_formats::state_report::{REPEAT_INTERVAL, State, StateReport};
+use skald_formats::state_report::{REPEAT_INTERVAL, State, StateReport, TERMINATED};
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_records::pattern::Pattern;
@@ -98,6 +98,7 @@ impl Job {
 
         let mut past = Vec::new();
         let mut attempts = latest_attempts(reports, &mut past);
+        share_reasons(&mut attempts);
         let whole = attempts.first().filter(|first| first.report.part.is_empty());
         let end = whole.filter(|whole| whole.report.state.is_final()).map(Attempt::last_second);
         // A deadline ends the parts that run, however earlier ones have failed.
@@ -107,7 +108,7 @@ impl Job {
         let has_whole = whole.is_some();
         let mut aftermath = if has_failed { take_cut_attempt(&mut attempts, &mut past) } else { None };
         past.extend(take_replaced_parts(&mut attempts, has_failed));
-        drop_repeated_commands(&mut attempts);
+        drop_repeated_commands(&mut attempts, observed);
 
         let failed = attempts.iter().filter(|part| is_failed_part(&part.report));
         let failed = failed.min_by_key(|part| (part.report.end_second.unwrap_or(i64::MAX), part.observed));
@@ -119,12 +120,12 @@ impl Job {
         for part in current.iter().filter(|part| is_command(part)) {
             if part.state == State::Running {
                 commands.insert(part.command_id.clone(), true);
-            } else if is_failure(part) {
+            } else if part.state != State::Succeeded {
                 retried.remove(&part.command_id);
             }
         }
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
-        if !has_whole && latest.state == State::Failed {
+        if (!has_whole || is_command(&latest)) && latest.state == State::Failed {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
             // The first command needs no boundary, which lines with timestamps of their own could precede.
             launch = failed_launch.filter(|time| launches.first() < Some(time));
@@ -214,6 +215,11 @@ impl Job {
     pub(crate) fn has_finished(&self, rank: u32) -> bool {
         let states = self.current.iter().filter(|part| part.rank == Some(rank)).map(|part| part.state);
         BTreeSet::from_iter(states) == [State::Succeeded].into()
+    }
+
+    /// Returns `true` if a command has seen it requeued. Nobody repeats that report while the job waits in the queue.
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.latest.state == State::Retrying && is_command(&self.latest)
     }
 
     /// Returns the latest time up to `now` at which the job is known to have been in its state.
@@ -381,6 +387,21 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
     latest
 }
 
+/// Gives the ranks that `SIGTERM` has ended the outcome of the one that has asked Slurm for the reason.
+fn share_reasons(attempts: &mut [Attempt]) {
+    let reports = attempts.iter().map(|attempt| &attempt.report);
+    let informed = reports.filter(|part| part.state.is_final() && !["", TERMINATED].contains(&&*part.reason));
+    let outcomes = BTreeMap::from_iter(
+        informed.map(|part| (part.command_id.clone(), (part.state, part.reason.clone()))),
+    );
+
+    for Attempt { report, .. } in attempts.iter_mut().filter(|attempt| attempt.report.reason == TERMINATED) {
+        if let Some(outcome) = outcomes.get(&report.command_id) {
+            (report.state, report.reason) = outcome.clone();
+        }
+    }
+}
+
 /// Takes back the last restart of a failed run in which no part's latest attempt has failed.
 ///
 /// Kubernetes counts the restarts of a container instead of its crashes. A Job with `restartPolicy: OnFailure` therefore fails just
@@ -424,19 +445,25 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
     replaced.map(|attempt| attempt.report).collect()
 }
 
-/// Removes each command, with all its ranks, of which a part has started again since its last report. Commands that run side by side
-/// do not replace each other, although one that runs is missing from the start of its twin until its next report.
-fn drop_repeated_commands(attempts: &mut Vec<Attempt>) {
+/// Removes each command, with all its ranks, that has not succeeded and of which a part has started again since its last report.
+/// A command that runs is only the twin of the new one, unless its reports have stopped by `now`.
+fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
     let mut starts = BTreeMap::new();
     let mut ends = BTreeMap::new();
+    let mut unfinished = BTreeSet::new();
     for Attempt { report, launch, observed, .. } in attempts.iter() {
         let start = launch.or(report.start_second.map(|second| second.saturating_mul(SECOND).min(*observed)));
         starts.insert(&report.part, start.max(starts.get(&report.part).copied().flatten()));
         ends.insert(&report.command_id, Some(*observed).max(ends.get(&report.command_id).copied().flatten()));
+        let runs = report.state == State::Running && now.since(*observed) <= MAX_STATE_AGE;
+        if is_command(report) && !runs && report.state != State::Succeeded {
+            unfinished.insert(&report.command_id);
+        }
     }
 
     let reports = attempts.iter().map(|attempt| &attempt.report);
-    let repeated = reports.filter(|part| is_command(part) && starts[&part.part] > ends[&part.command_id]);
+    let repeated = reports
+        .filter(|part| unfinished.contains(&part.command_id) && starts[&part.part] > ends[&part.command_id]);
     let repeated = BTreeSet::from_iter(repeated.map(|part| part.command_id.clone()));
     attempts.retain(|attempt| !repeated.contains(&attempt.report.command_id));
 }
@@ -458,12 +485,18 @@ fn summarize(
         past.iter().chain(whole).any(|report| report.part.is_empty() && report.start_second.is_some());
     // One rank may have the job requeued, which ends the others.
     let is_retried = |failed: &StateReport| {
-        parts.iter().any(|part| part.state == State::Retrying || part.attempt > failed.attempt)
+        current.iter().any(|part| part.state == State::Retrying || part.attempt > failed.attempt)
     };
+    let final_failure = failed.filter(|failed| !is_retried(failed));
+    // Slurm looks only at the last command of a script. A command that was ended from outside has a reason.
+    let crash = final_failure.filter(|part| is_command(part) && part.reason.is_empty());
 
     let missed = whole.and_then(|whole| find_missed_start(whole, current));
 
     let decisive = match whole {
+        Some(whole) if matches!(whole.state, State::Succeeded | State::Cancelled) => {
+            missed.or(crash).unwrap_or(whole)
+        }
         Some(whole) if whole.state.is_final() || has_nodes => missed.unwrap_or(whole),
         Some(whole) => active.or(failed).or(find(State::Waiting)).unwrap_or(whole),
         None => {
@@ -472,10 +505,10 @@ fn summarize(
                 State::Waiting,
                 State::Failed,
                 State::Cancelled,
-                State::Succeeded,
                 State::Ended,
+                State::Succeeded,
             ];
-            failed.filter(|failed| !is_retried(failed)).or(active).or(rest.into_iter().find_map(find))?
+            final_failure.or(active).or(rest.into_iter().find_map(find))?
         }
     };
     let state = match decisive.state {

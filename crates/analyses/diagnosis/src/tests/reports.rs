@@ -267,6 +267,70 @@ fn a_new_step_mends_all_ranks_of_the_old_one_but_a_rank_mends_only_itself() {
 }
 
 #[test]
+fn a_command_that_still_reports_is_not_replaced_by_its_twin() {
+    let first = launch(&launched_as("a-1", command("a", 0, 0, 0)), 0);
+    // Without a report for ten minutes, the first was killed together with its sender.
+    for (start, expected) in [(60, State::Running), (600, State::Succeeded)] {
+        let twin = launched_as("a-2", command("a", 0, start, 0));
+        assert_eq!(Job::new([first.clone(), twin]).unwrap().latest().state, expected);
+    }
+}
+
+/// Returns the report of `end` with another `state` and `reason`.
+fn ended_as(state: State, reason: &str, (time, end): (i64, StateReport)) -> (i64, StateReport) {
+    (time, StateReport { state, reason: reason.into(), ..end })
+}
+
+#[test]
+fn what_slurm_tells_one_rank_holds_for_those_that_got_the_same_signal() {
+    let rank = |name, exit_code| launched_as("a", command(name, 0, 20, exit_code));
+    let mut log = Log::default();
+    log.line(1.0, "", "prepared").by("p").line(21.0, "", "step=1 loss=0.5").by("a");
+    for (state, reason, peer_reason, expected) in [
+        (State::Cancelled, "CANCELLED", "SIGTERM", "cancelled"),
+        (State::Failed, "TIMEOUT", "SIGTERM", "failed time_limit"),
+        (State::Failed, "SIGTERM", "SIGTERM", "failed unknown: ended by SIGTERM"),
+        (State::Cancelled, "CANCELLED", "", "failed"),
+    ] {
+        for [first, second] in [["rank 0", "rank 1"], ["rank 1", "rank 0"]] {
+            let asked = ended_as(state, reason, rank(first, 143));
+            let peer = ended_as(State::Failed, peer_reason, rank(second, 143));
+            let run = log.reported(&[command("p", 0, 0, 0), asked, peer], 35);
+            assert_run(&run, expected);
+            assert_eq!(run.restarts, 0);
+        }
+    }
+}
+
+#[test]
+fn the_success_of_one_command_does_not_decide_for_one_whose_outcome_is_unknown() {
+    let reports = [command("a", 0, 0, 0), ended_as(State::Ended, "SIGTERM", command("b", 0, 20, 0))];
+    assert_eq!(Job::new(reports).unwrap().latest().state, State::Ended);
+}
+
+#[test]
+fn a_crashed_command_fails_a_job_that_slurm_calls_completed_or_cancelled() {
+    let mut log = Log::default();
+    // The collector sends the same lines without a command.
+    log.fail(9.0, "").by("a").fail(9.5, "").line(15.0, "", "step=1 loss=0.5").line(
+        19.0,
+        "",
+        "step=2 loss=0.4",
+    );
+    for (state, attempt, reason, expected) in [
+        (State::Succeeded, 0, "", "failed code: KeyError"),
+        (State::Cancelled, 0, "", "failed code: KeyError"),
+        (State::Succeeded, 1, "", "succeeded"),
+        (State::Succeeded, 0, "SIGTERM", "succeeded"),
+    ] {
+        let (time, job) = whole(30, state, "");
+        let job = StateReport { platform: "Slurm".into(), start_second: Some(0), attempt, ..job };
+        let crashed = ended_as(State::Failed, reason, command("a", 0, 0, 1));
+        assert_run(&log.reported(&[crashed, command("b", 0, 10, 0), (time, job)], 35), expected);
+    }
+}
+
+#[test]
 fn a_retry_does_not_hide_the_divergence_of_another_command() {
     let mut log = Log::default();
     log.line(1.0, "", "step=1 loss=0.5").line(2.0, "", "step=2 loss=nan").by("b");
@@ -285,7 +349,9 @@ fn a_command_that_announced_a_requeue_need_not_start_again() {
     log.line(1.0, "", "loading").by("a");
 
     let reports = vec![(time, cut), (time + 1, next)];
-    assert_run(&log.reported(&reports, 15), "retrying");
+    for (now, expected) in [(15, "retrying"), (20 * 3600, "retrying"), (25 * 3600, "lost")] {
+        assert_run(&log.reported(&reports, now), expected);
+    }
     for name in ["a", "b"] {
         let resumed = launched_as("c", command(name, 1, 20, 0));
         assert_run(&log.reported(&[&reports[..], &[resumed]].concat(), 35), "succeeded");

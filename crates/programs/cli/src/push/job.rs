@@ -9,8 +9,8 @@
 
 mod identity;
 mod judge;
-mod requeue;
 mod server;
+mod slurm;
 mod spools;
 mod transcript;
 
@@ -198,8 +198,10 @@ impl Follower<'_> {
                     "the command writes faster than its logs can be read; skipping some",
                 );
             }
-            if event.message == Message::Terminated && requeue::is_requeued().await {
-                self.transcript.mark_requeued();
+            if event.message == Message::Terminated
+                && let Some(state) = slurm::final_state(self.transcript.report.attempt).await
+            {
+                self.transcript.set_slurm_state(state);
             }
             latest = event.time;
             self.transcript.add(event);

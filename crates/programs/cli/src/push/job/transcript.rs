@@ -2,7 +2,9 @@
 //!
 //! Output alone does not show whether a silent program hangs or is gone. Its [state reports](state_report) do.
 
-use skald_formats::state_report::{self, COMMAND_LABEL, Occasion, REPEAT_INTERVAL, State, StateReport};
+use skald_formats::state_report::{
+    self, COMMAND_LABEL, Occasion, REPEAT_INTERVAL, State, StateReport, TERMINATED,
+};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_supervisor::{Event, Message};
@@ -19,7 +21,7 @@ pub(super) struct Transcript {
     parser: Parser,
     /// The state in which a signal leaves the run, unless the job fails after `SIGTERM`.
     state_after_signal: Option<State>,
-    report: StateReport,
+    pub(super) report: StateReport,
     report_labels: Labels,
     report_due: Timestamp,
 }
@@ -83,7 +85,7 @@ impl Transcript {
             }
             // Lightning exits with 0 when it runs out of time.
             Message::Terminated => _ = self.state_after_signal.get_or_insert(State::Ended),
-            Message::Interrupted if self.state_after_signal == Some(State::Retrying) => {}
+            Message::Interrupted if !self.report.reason.is_empty() => {}
             Message::Interrupted => self.state_after_signal = Some(State::Cancelled),
             Message::Exit(code) => self.end(code, time),
         }
@@ -103,9 +105,10 @@ impl Transcript {
         }
     }
 
-    pub(super) fn mark_requeued(&mut self) {
-        self.state_after_signal = Some(State::Retrying);
-        "REQUEUED".clone_into(&mut self.report.reason);
+    /// Makes the command end as its job does, whatever its exit code. `word` is a state such as `TIMEOUT`.
+    pub(super) fn set_slurm_state(&mut self, word: &str) {
+        self.state_after_signal = StateReport::default().with_slurm_state(word).map(|job| job.state);
+        self.report.reason = word.to_owned();
     }
 
     pub(super) fn take_entries(&mut self) -> Vec<InputEntry> {
@@ -119,6 +122,9 @@ impl Transcript {
             (None | Some(State::Ended), 1..) => State::Failed,
             (Some(state), _) => state,
         };
+        if self.state_after_signal == Some(State::Ended) {
+            self.report.reason = TERMINATED.to_owned();
+        }
         self.report.exit_code = Some(code.into());
         self.parser.end_source(now);
 
@@ -199,6 +205,13 @@ mod tests {
             let report = last_report(&[], false, signal.into_iter().chain([Message::Exit(code)]).collect());
             assert_eq!((report.state, report.exit_code), (state, Some(code.into())));
         }
+    }
+
+    #[test]
+    fn a_command_that_was_terminated_says_so() {
+        let report = last_report(&[], true, vec![Message::Terminated, Message::Exit(1)]);
+        assert_eq!((report.state, &*report.reason), (State::Failed, TERMINATED));
+        assert_eq!(last_report(&[], true, vec![Message::Exit(1)]).reason, "");
     }
 
     #[test]

@@ -1,0 +1,71 @@
+//! Asks Slurm why a command has got `SIGTERM`. Slurm states the reason only in the job's file, which the command does not see.
+
+use std::io::ErrorKind;
+use std::process::Command;
+use std::time::Duration;
+
+use skald_runtime::process::Process;
+
+use crate::session::env_var;
+
+/// The job's exit waits for the answer.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const TRIES: usize = 3;
+const MAX_OUTPUT_BYTES: u64 = 1 << 10;
+const FORMAT: &str = "--Format=RestartCnt:|,State:|,Reason:|,PreemptTime";
+
+/// Returns the state, as `sacct` names it, in which the job's attempt is ending. Returns `None` if the job goes on, or if Slurm does not say.
+pub(super) async fn final_state(attempt: u32) -> Option<&'static str> {
+    // The other tasks of a step spare the controller.
+    if env_var("SLURM_PROCID").is_some_and(|task| task != "0") {
+        return None;
+    }
+    let mut command = Command::new("squeue");
+    command.args(["--noheader", FORMAT, "--jobs", &super::identity::slurm_job(&env_var)?]);
+
+    // At a time limit, Slurm signals all processes of the job twice, which can end `squeue`.
+    for _ in 0..TRIES {
+        match Process::spawn(&mut command).ok()?.output(TIMEOUT, MAX_OUTPUT_BYTES).await {
+            Ok(row) => return parse(&String::from_utf8_lossy(&row), attempt),
+            Err(error) if error.kind() == ErrorKind::TimedOut => break,
+            Err(_) => {}
+        }
+    }
+    None
+}
+
+/// While the processes of a job end, its state is `COMPLETING`, and only other fields tell what the state will be.
+fn parse(row: &str, attempt: u32) -> Option<&'static str> {
+    Some(match Vec::from_iter(row.split('|'))[..] {
+        [restarts, ..] if restarts.parse().ok() > Some(attempt) => "REQUEUED",
+        [.., time] if time.starts_with(char::is_numeric) => "PREEMPTED",
+        [_, _, "TimeLimit", _] => "TIMEOUT",
+        [_, _, "NodeDown", _] => "NODE_FAIL",
+        // This is also how a job looks whose script has succeeded and left the command behind.
+        [_, "COMPLETING", "None", _] => "CANCELLED",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Slurm 22.05 has printed these rows for processes that had just got `SIGTERM`.
+    #[test]
+    fn tells_why_a_job_ends() {
+        for (row, expected) in [
+            ("0|COMPLETING|None|N/A ", Some("CANCELLED")),
+            ("0|COMPLETING|TimeLimit|N/A ", Some("TIMEOUT")),
+            ("0|COMPLETING|NodeDown|N/A ", Some("NODE_FAIL")),
+            ("0|COMPLETING|None|2027-01-06T06:41:52 ", Some("PREEMPTED")),
+            ("1|COMPLETING|job requeued in held state|N/A ", Some("REQUEUED")),
+            ("0|COMPLETING|NonZeroExitCode|N/A ", None),
+            ("0|RUNNING|None|N/A ", None),
+            ("", None),
+        ] {
+            assert_eq!(parse(row, 0), expected, "{row}");
+        }
+        assert_eq!(parse("1|COMPLETING|None|N/A ", 1), Some("CANCELLED"));
+    }
+}
