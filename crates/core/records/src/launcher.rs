@@ -282,13 +282,13 @@ pub fn process_tag_len(text: &[u8]) -> usize {
 
     let head = &text[..text.len().min(MAX_TAG_BYTES)];
     let end = if head.starts_with(b"(") {
-        memchr::memchr(b')', head).filter(|end| memchr::memmem::find(&head[..*end], b"pid=").is_some())
+        memchr(b')', head).filter(|end| memchr::memmem::find(&head[..*end], b"pid=").is_some())
     } else if head.starts_with(b"[pod/") {
         memchr(b']', head)
     } else if let Some(bar) = memchr(b'|', head).filter(|bar| is_replica(&head[..*bar])) {
         Some(bar)
     } else {
-        memchr::memchr(b':', head)
+        memchr(b':', head)
             .filter(|end| is_host(&head[..*end]) && text.get(*end + 1).is_none_or(|byte| *byte == b' '))
     };
     end.map_or(0, |end| end + 1)

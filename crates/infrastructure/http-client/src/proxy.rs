@@ -8,9 +8,8 @@ const LOOPBACK: &str = "localhost,localhost.,127.0.0.0/8,::1/128,::ffff:127.0.0.
 /// Adds the names and addresses of the loopback interface to `NO_PROXY`.
 ///
 /// Must be called before any other thread is spawned.
-#[expect(clippy::disallowed_methods, reason = "HTTP libraries read these variables")]
 pub fn bypass_proxy_for_loopback() {
-    let mut values = ["NO_PROXY", "no_proxy"].into_iter().filter_map(|name| std::env::var(name).ok());
+    let mut values = ["NO_PROXY", "no_proxy"].into_iter().filter_map(skald_runtime::env_var);
     let configured = values.find(|value| !value.is_empty()).unwrap_or_default();
     let entries = configured.split(',').map(str::trim).filter(|entry| !entry.is_empty());
     let exceptions: Vec<_> = entries.chain([LOOPBACK]).collect();

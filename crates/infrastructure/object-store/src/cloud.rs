@@ -39,11 +39,8 @@ pub(super) struct Access {
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
-    #[expect(clippy::disallowed_methods, reason = "the clouds document these variables")]
     pub(super) fn from_process() -> Self {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        Self(variables.filter(|(_, value)| !value.is_empty()).collect())
+        Self(skald_runtime::environment().into_iter().filter(|(_, value)| !value.is_empty()).collect())
     }
 
     fn get(&self, name: &str) -> Option<&str> {

@@ -215,9 +215,7 @@ impl<S: ObjectStore> InstrumentedStore<S> {
         // A missing object or a lost race is an answer.
         if matches!(
             result,
-            Err(object_store::Error::Generic { .. }
-                | object_store::Error::PermissionDenied { .. }
-                | object_store::Error::Unauthenticated { .. })
+            Err(Error::Generic { .. } | Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
         ) {
             skald_runtime::telemetry::mark_failed(&span);
         }

@@ -73,3 +73,17 @@ pub use tokio_util::sync::CancellationToken;
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
+
+/// Returns the environment variables of the process, except those that are not valid UTF-8.
+#[expect(clippy::disallowed_methods, reason = "this reads the environment for all crates")]
+pub fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+/// Returns the value of the environment variable `name`, unless it is unset or not valid UTF-8.
+#[expect(clippy::disallowed_methods, reason = "this reads the environment for all crates")]
+pub fn env_var(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}

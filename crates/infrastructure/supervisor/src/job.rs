@@ -213,7 +213,7 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 
 pub(crate) fn describe_failure(command: &Command, error: &io::Error) -> String {
     let program = command.get_program().to_string_lossy();
-    let is_quoted = error.kind() == io::ErrorKind::NotFound && program.contains(' ');
+    let is_quoted = error.kind() == ErrorKind::NotFound && program.contains(' ');
     let tip = if is_quoted { "; omit the quotes around the command, or run it with `sh -c`" } else { "" };
     format!("failed to run {program}: {error}{tip}")
 }

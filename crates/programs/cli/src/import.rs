@@ -31,11 +31,12 @@ use tokio::task::JoinSet;
 
 use crate::connection::Connection;
 use crate::http::Client;
-use crate::session::{Session, env_var};
+use crate::session::Session;
 use crate::{Outcome, time};
 use copy::Copier;
 use progress::Progress;
 use reader::Reader;
+use skald_runtime::env_var;
 use slices::SliceQueue;
 use state::StateFile;
 

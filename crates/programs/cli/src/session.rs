@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use skald_model::Timestamp;
-use skald_runtime::{CancellationToken, Clock as _, SystemClock};
+use skald_runtime::{CancellationToken, Clock as _, SystemClock, env_var};
 
 use crate::connection::Connection;
 use crate::console::Output;
@@ -60,11 +60,6 @@ impl Session {
             zone: Zone::Local,
         })
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the CLI reads settings from environment variables")]
-pub(crate) fn env_var(name: &str) -> Option<String> {
-    std::env::var(name).ok()
 }
 
 /// Cancels `interrupt` on the first Ctrl-C. Exits the process on a second Ctrl-C or after the grace period,

@@ -44,7 +44,7 @@ pub use sections::{
     LbacSection, OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig,
     Server, Storage, StorageSection,
 };
-pub use sources::{Flag, Sources, env_var, environment};
+pub use sources::{Flag, Sources};
 
 /// Names of the TLS sections, for error messages.
 pub const HTTP_TLS: &str = "server.http_tls_config";

@@ -34,16 +34,3 @@ impl Flag {
         Self { name: name.into(), key: Some(key.into()), value: value.into() }
     }
 }
-
-/// Returns the environment variables of the process, except those that are not valid UTF-8.
-#[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
-pub fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
-}
-
-/// Returns the value of the environment variable `name`.
-pub fn env_var(name: &str) -> Option<String> {
-    environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
-}

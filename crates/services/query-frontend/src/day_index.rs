@@ -112,7 +112,7 @@ pub(crate) enum Failure {
 
 impl From<skald_model::Cancelled> for Failure {
     fn from(cancelled: skald_model::Cancelled) -> Self {
-        skald_model::Error::from(cancelled).into()
+        Error::from(cancelled).into()
     }
 }
 

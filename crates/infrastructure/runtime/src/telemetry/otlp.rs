@@ -77,8 +77,7 @@ pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvide
             Error::Otlp { endpoint, reason }
         })?;
 
-    #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variable")]
-    let name = std::env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "skald".into());
+    let name = crate::env_var("OTEL_SERVICE_NAME").unwrap_or_else(|| "skald".into());
     let resource = Resource::builder()
         .with_service_name(name)
         .with_attribute(KeyValue::new(

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use skald_diagnosis::{KnownFailures, RetryVerdict};
-
-use crate::session::env_var;
+use skald_runtime::env_var;
 
 /// `EX_TEMPFAIL` of `sysexits.h`. The next three codes are those of the other verdicts.
 const FIRST_EXIT_CODE: u8 = 75;

@@ -37,7 +37,7 @@ pub(crate) fn run(command: ConfigCommand) -> Result<()> {
 }
 
 fn check(file: PathBuf, expand_env: bool) -> Result<()> {
-    let environment = config::environment();
+    let environment = skald_runtime::environment();
     let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
     let loaded = Config::load(&sources)?;
 

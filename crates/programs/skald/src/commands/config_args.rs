@@ -68,7 +68,7 @@ impl ConfigArgs {
         Ok(Sources {
             files: files.filter(|file| !file.is_empty()).map(PathBuf::from).collect(),
             expand_env: self.expand_env,
-            environment: config::environment(),
+            environment: skald_runtime::environment(),
             cgroup_limit: config::cgroup_limit(),
             flags: self.flags()?,
         })

@@ -11,8 +11,8 @@ use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_cli::{TlsFlags, with_scheme};
+use skald_runtime::env_var;
 use skald_secret::SecretUrl;
-use skald_server_config::env_var;
 use url::{Position, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

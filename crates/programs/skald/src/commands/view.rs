@@ -12,8 +12,8 @@ use clap::Args;
 use rustix::fs::Mode;
 use skald_cli::Files;
 use skald_model::time::SECOND;
-use skald_runtime::PrivateDir;
-use skald_server_config::{Config, Flag, LoadedConfig, Sources, cgroup_limit, env_var};
+use skald_runtime::{PrivateDir, env_var};
+use skald_server_config::{Config, Flag, LoadedConfig, Sources, cgroup_limit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::token::Token;

@@ -3,7 +3,7 @@
 //! The outermost of them names the run, and the innermost gives the rank.
 
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt::Debug;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,8 @@ use std::path::{Path, PathBuf};
 use skald_formats::state_report::{State, StateReport};
 use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
-use skald_runtime::{Clock as _, SystemClock};
+use skald_runtime::{Clock as _, SystemClock, env_var};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::session::env_var;
 
 /// The variables of a rank and of the number of ranks, innermost launcher first.
 const RANK_VARIABLES: [[&str; 2]; 6] = [
@@ -72,7 +70,7 @@ pub(super) struct Identity {
 
 /// Where a command is started.
 struct Environment {
-    variables: BTreeMap<OsString, OsString>,
+    variables: BTreeMap<String, String>,
     host: String,
     directory: PathBuf,
     namespace: Option<String>,
@@ -83,7 +81,7 @@ struct Environment {
 impl Identity {
     pub(super) fn for_process(command: &[OsString]) -> Self {
         let environment = Environment {
-            variables: std::env::vars_os().collect(),
+            variables: BTreeMap::from_iter(skald_runtime::environment()),
             host: skald_runtime::host_name(),
             directory: std::env::current_dir().unwrap_or_default(),
             namespace: env_var("POD_NAMESPACE").or_else(|| std::fs::read_to_string(NAMESPACE_FILE).ok()),
@@ -139,17 +137,17 @@ impl Identity {
 
 impl Environment {
     fn get(&self, name: &str) -> Option<String> {
-        self.variables.get(OsStr::new(name))?.to_str().filter(|value| !value.is_empty()).map(str::to_owned)
+        self.variables.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
     /// Returns the variables by which a script can make one command line do different work, such as `SEED`.
-    fn settings(&self) -> Vec<(&OsString, &OsString)> {
+    fn settings(&self) -> Vec<(&String, &String)> {
         // The pod that replaces another has other variables, and runs the same work.
         if self.kubernetes_job().is_some() {
             return Vec::new();
         }
         let is_transient = |name: &str| TRANSIENT_VARIABLES.iter().any(|part| name.contains(part));
-        self.variables.iter().filter(|(name, _)| !is_transient(&name.to_string_lossy())).collect()
+        self.variables.iter().filter(|(name, _)| !is_transient(name)).collect()
     }
 
     fn run(&self) -> Option<String> {

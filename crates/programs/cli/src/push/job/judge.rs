@@ -93,6 +93,6 @@ impl Judge {
         if code == KILLED && run.category == Some(Category::Code) {
             run.next = NextStep { verdict: Some(RetryVerdict::Unknown), ..NextStep::default() };
         }
-        if run.node.is_empty() { Run { node: skald_runtime::host_name().to_string(), ..run } } else { run }
+        if run.node.is_empty() { Run { node: skald_runtime::host_name(), ..run } } else { run }
     }
 }

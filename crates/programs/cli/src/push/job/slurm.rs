@@ -4,9 +4,8 @@ use std::io::ErrorKind;
 use std::process::Command;
 use std::time::Duration;
 
+use skald_runtime::env_var;
 use skald_runtime::process::Process;
-
-use crate::session::env_var;
 
 /// The job's exit waits for the answer.
 const TIMEOUT: Duration = Duration::from_secs(1);

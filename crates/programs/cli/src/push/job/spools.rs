@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use skald_runtime::{CancellationToken, PrivateDir};
+use skald_runtime::{CancellationToken, PrivateDir, env_var};
 use skald_sender::{SendSettings, Sender, Spool};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,7 +19,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::server::Server;
 use crate::http::Client;
 use crate::push::Args;
-use crate::session::env_var;
 
 const PREFIX: &str = "skald-job-";
 const NO_CREDENTIALS: &str = "none";
