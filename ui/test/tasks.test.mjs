@@ -169,8 +169,7 @@ export default {
   async 'the commands take the same searches'({ server }) {
     for (const [expected, ...command] of [
       ['bounce …', 'errors', 'app:mail'],
-      ['mail', 'cost', 'app=mail'],
-      ['mail', 'series', 'service:mail'],
+      ['mail', 'labels', 'app', '--selector', 'service:mail'],
       ['Declined', 'search', 'declined'],
     ]) {
       const output = execFileSync(binary, [...command, '--since=1h', '--addr', server.url], {
