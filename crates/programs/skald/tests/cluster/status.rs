@@ -73,7 +73,15 @@ fn rejections_of_all_distributors_are_shown_to_their_tenant_alone() {
 
     let expected = ["Lines of tenant late are rejected", "Rejected in the last hour: 4 lines in 2 pushes"];
     assert_contains(&status(&members[1], &["--tenant=late"]).1, &expected);
-    assert_eq!(status(&members[1], &["--tenant=other"]).0, Some(0));
+
+    // The cluster has just formed, so it may have other findings for a moment.
+    let for_other = || status(&members[1], &["--tenant=other"]);
+    let is_healthy = || {
+        let (code, text) = for_other();
+        assert!(!text.to_lowercase().contains("rejected"), "{text}");
+        code == Some(0)
+    };
+    poll_until(is_healthy, || for_other().1);
 }
 
 #[test]
