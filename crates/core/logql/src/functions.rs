@@ -93,8 +93,8 @@ impl SampleSource {
     /// Returns `true` if the aggregation accepts an `unwrap` clause.
     pub(crate) fn allows_unwrap(self) -> bool {
         match self {
-            SampleSource::Unwrapped | SampleSource::EntriesOrUnwrapped => true,
-            SampleSource::Entries | SampleSource::LineLengths | SampleSource::LabelHashes => false,
+            Self::Unwrapped | Self::EntriesOrUnwrapped => true,
+            Self::Entries | Self::LineLengths | Self::LabelHashes => false,
         }
     }
 }

@@ -48,7 +48,7 @@ pub enum Message {
     },
     /// This many bytes of output are missing here, because the shipper was 64 MiB behind.
     Skipped(usize),
-    /// The job was sent `SIGTERM`. Its exit follows.
+    /// The job was sent `SIGTERM`. It may go on, and be sent that signal again.
     Terminated,
     /// The job was sent `SIGINT`, as by Ctrl-C. Its exit follows.
     Interrupted,

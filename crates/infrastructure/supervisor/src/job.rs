@@ -66,7 +66,6 @@ pub(crate) struct Job {
     stopped_by: Option<Signal>,
     is_stop_requested: bool,
     is_terminated: bool,
-    pub(crate) has_got_sigterm: bool,
     interrupted_at: Option<Instant>,
 }
 
@@ -79,7 +78,6 @@ impl Job {
             stopped_by: None,
             is_stop_requested: false,
             is_terminated: false,
-            has_got_sigterm: false,
             interrupted_at: None,
         };
 
@@ -96,13 +94,16 @@ impl Job {
         self.pid.as_raw_pid()
     }
 
-    /// Stands in for the job until it ends.
-    pub(crate) fn wait(&mut self, standby: &Standby, relays: &Relays) -> Exit {
+    /// Stands in for the job until it ends. Calls `on_sigterm` at once, because the job may not end before everything is killed.
+    pub(crate) fn wait(&mut self, standby: &Standby, relays: &Relays, on_sigterm: impl Fn()) -> Exit {
         loop {
             let received = os::wait_for_signal();
             // The job may have asked for the size before its pseudoterminal had it.
             if matches!(received.signal, SIGWINCH | SIGCONT) && relays.resize() {
                 os::kill(-getpgid(Some(self.pid)).unwrap_or(self.pid).as_raw_pid(), SIGWINCH);
+            }
+            if received.signal == SIGTERM {
+                on_sigterm();
             }
             if received.signal != SIGCHLD {
                 self.forward(received, standby);
@@ -129,7 +130,6 @@ impl Job {
     #[expect(clippy::disallowed_methods, reason = "the supervisor has no asynchronous runtime")]
     fn forward(&mut self, Received { signal, sender }: Received, standby: &Standby) {
         self.is_terminated |= TERMINATING.contains(&signal);
-        self.has_got_sigterm |= signal == SIGTERM;
         if signal == SIGINT {
             self.interrupted_at = Some(Instant::now());
         }

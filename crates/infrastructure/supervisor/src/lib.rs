@@ -110,12 +110,9 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
             inheritance.close_descriptors();
             os::redirect_to_null(&[libc::STDIN_FILENO, libc::STDOUT_FILENO]);
 
-            let exit = job.wait(&standby, &relays);
+            let exit = job.wait(&standby, &relays, || shipper.send(Message::Terminated));
             standby.forget_job();
             relays.finish(|| job.is_terminated());
-            if job.has_got_sigterm {
-                shipper.send(Message::Terminated);
-            }
             if job.is_interrupted() {
                 shipper.send(Message::Interrupted);
             }

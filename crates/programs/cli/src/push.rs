@@ -70,7 +70,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     };
 
     // The writer of a pipe may be logging now.
-    let is_history = args.input.read_mode() == signals::ReadMode::Files;
+    let is_history = args.input.read_mode() == ReadMode::Files;
     let client = args.input.push_client(client, reporter, is_history).await?;
     let medium = input.as_ref().map_or(Medium::File, Input::medium);
     let delivery = Delivery::start(

@@ -157,7 +157,7 @@ impl Config {
     pub fn is_clustered(&self) -> bool {
         !self.memberlist.join_members.is_empty()
             || (self.memberlist != skald_cluster::MemberlistConfig::default()
-                && !crate::target::is_all(&self.target))
+                && !target::is_all(&self.target))
     }
 
     /// Fills in defaults that depend on other keys: paths under `common.path_prefix`, the replication factor

@@ -95,10 +95,7 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         }
         "runs" if has("--failed") => Some("use `skald runs --status failed`"),
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
-        "patterns" => Some("use the Patterns tab of the web UI, or /api/v1/patterns"),
-        "compare" | "diff" => Some("use the Compare tab of the web UI, or tick two runs on its Runs page"),
-        "stats" | "cost" => Some("use the Cost tab of the web UI, or /api/v1/cost"),
-        "series" => Some("use `skald labels NAME --selector SELECTOR`, or /loki/api/v1/series"),
+        "series" => Some("use `skald labels NAME --selector SELECTOR`"),
         _ => None,
     }
 }
@@ -312,16 +309,7 @@ mod tests {
     fn plausible_commands_work_or_get_a_tip() {
         assert_normalized("logs app=train KeyError --last 1h", "logs app=train KeyError --last 1h");
         assert_normalized("serve --port 3200", "serve --port 3200");
-        for input in [
-            "query -f error",
-            "runs --failed",
-            "run python3 train.py",
-            "patterns",
-            "compare",
-            "stats",
-            "cost",
-            "series",
-        ] {
+        for input in ["query -f error", "runs --failed", "run python3 train.py", "stats", "cost", "series"] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
             assert!(
                 Cli::try_parse_from(&arguments).is_err()

@@ -144,7 +144,7 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     peers::check_protected(config)?;
     // The key may be provisioned later: the chart's upgrade hook runs before Kubernetes generates it.
     if config.memberlist.gossip_key_file.exists() {
-        peers::load_tokens(config)?;
+        load_tokens(config)?;
     }
 
     let server = &config.server;
@@ -411,7 +411,7 @@ impl Node {
         if let Some(tls) = &client_tls {
             tls.watch(&self.tasks, config.server.tls_reload_period);
         }
-        Ok(NetworkOptions { http_port: self.address.port(), client_tls, tokens: peers::load_tokens(config)? })
+        Ok(NetworkOptions { http_port: self.address.port(), client_tls, tokens: load_tokens(config)? })
     }
 
     /// Serves the roles on the gRPC port, if it is bound, and then activates this member of the cluster.

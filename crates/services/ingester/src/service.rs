@@ -293,7 +293,7 @@ impl Ingester {
     pub fn conditions(&self) -> Vec<Condition> {
         let wal_failure = self.core.wal.failure();
         let mut conditions =
-            Vec::from_iter(wal_failure.map(|reason| Condition::new(Fault::WalFailing, reason.to_string())));
+            Vec::from_iter(wal_failure.map(|reason| Condition::new(Fault::WalFailing, reason)));
 
         for tenant in self.core.all_tenants() {
             if let Some((since, error)) = tenant.lock().flush_failure() {

@@ -390,7 +390,8 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
 /// Gives the ranks that `SIGTERM` has ended the outcome of the one that has asked Slurm for the reason.
 fn share_reasons(attempts: &mut [Attempt]) {
     let reports = attempts.iter().map(|attempt| &attempt.report);
-    let informed = reports.filter(|part| part.state.is_final() && !["", TERMINATED].contains(&&*part.reason));
+    let informed =
+        reports.filter(|part| part.state != State::Running && !["", TERMINATED].contains(&&*part.reason));
     let outcomes = BTreeMap::from_iter(
         informed.map(|part| (part.command_id.clone(), (part.state, part.reason.clone()))),
     );
@@ -446,15 +447,17 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
 }
 
 /// Removes each command, with all its ranks, that has not succeeded and of which a part has started again since its last report.
-/// A command that runs is only the twin of the new one, unless its reports have stopped by `now`.
+/// The start of a command with another `id`, which is that of a later job, has the same effect. A command that runs is only the twin of the new one, unless its reports have stopped by `now`.
 fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
     let mut starts = BTreeMap::new();
     let mut ends = BTreeMap::new();
     let mut unfinished = BTreeSet::new();
+    let mut newest = (None, "");
     for Attempt { report, launch, observed, .. } in attempts.iter() {
         let start = launch.or(report.start_second.map(|second| second.saturating_mul(SECOND).min(*observed)));
         starts.insert(&report.part, start.max(starts.get(&report.part).copied().flatten()));
         ends.insert(&report.command_id, Some(*observed).max(ends.get(&report.command_id).copied().flatten()));
+        newest = newest.max((start, &report.id));
         let runs = report.state == State::Running && now.since(*observed) <= MAX_STATE_AGE;
         if is_command(report) && !runs && report.state != State::Succeeded {
             unfinished.insert(&report.command_id);
@@ -462,8 +465,11 @@ fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
     }
 
     let reports = attempts.iter().map(|attempt| &attempt.report);
-    let repeated = reports
-        .filter(|part| unfinished.contains(&part.command_id) && starts[&part.part] > ends[&part.command_id]);
+    let (newest_start, newest_id) = newest;
+    let repeated = reports.filter(|part| {
+        let restart = if part.id == newest_id { starts[&part.part] } else { newest_start };
+        unfinished.contains(&part.command_id) && restart > ends[&part.command_id]
+    });
     let repeated = BTreeSet::from_iter(repeated.map(|part| part.command_id.clone()));
     attempts.retain(|attempt| !repeated.contains(&attempt.report.command_id));
 }

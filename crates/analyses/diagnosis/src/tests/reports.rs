@@ -276,6 +276,17 @@ fn a_command_that_still_reports_is_not_replaced_by_its_twin() {
     }
 }
 
+#[test]
+fn a_later_job_of_the_same_run_replaces_the_failure_of_the_one_before() {
+    let mut log = Log::default();
+    log.fail(9.0, "").by("a").line(21.0, "", "loading").by("b");
+    for (exit_code, expected) in [(0, "succeeded"), (3, "failed unknown: exited with code 3")] {
+        let (time, later) = command("b", 0, 20, exit_code);
+        let reports = [command("a", 0, 0, 1), (time, StateReport { id: "8".into(), ..later })];
+        assert_run(&log.reported(&reports, 35), expected);
+    }
+}
+
 /// Returns the report of `end` with another `state` and `reason`.
 fn ended_as(state: State, reason: &str, (time, end): (i64, StateReport)) -> (i64, StateReport) {
     (time, StateReport { state, reason: reason.into(), ..end })
@@ -299,6 +310,16 @@ fn what_slurm_tells_one_rank_holds_for_those_that_got_the_same_signal() {
             assert_run(&run, expected);
             assert_eq!(run.restarts, 0);
         }
+    }
+}
+
+#[test]
+fn ranks_that_are_killed_while_they_save_end_as_slurm_has_said() {
+    for (state, reason) in [(State::Cancelled, "CANCELLED"), (State::Retrying, "REQUEUED")] {
+        let rank = |name| launch(&launched_as("a", command(name, 0, 0, 0)), 0);
+        let reports =
+            [ended_as(state, reason, rank("rank 0")), ended_as(State::Running, "SIGTERM", rank("rank 1"))];
+        assert_eq!(Job::new(reports).unwrap().latest().state, state);
     }
 }
 

@@ -52,7 +52,6 @@ impl Default for TracingConfig {
 }
 
 impl TracingConfig {
-    #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variables")]
     fn endpoint(&self) -> Option<SecretUrl> {
         if !self.enabled {
             return None;
@@ -63,7 +62,7 @@ impl TracingConfig {
 
         ENDPOINT_VARIABLES
             .into_iter()
-            .filter_map(|name| std::env::var(name).ok())
+            .filter_map(crate::env_var)
             .find(|value| !value.is_empty())
             .map(SecretUrl::new)
     }

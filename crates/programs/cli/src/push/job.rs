@@ -37,7 +37,7 @@ use judge::Judge;
 use server::{Problem, Server};
 use spools::Spools;
 pub(super) use spools::remove_spool_if_sent;
-use transcript::Transcript;
+use transcript::{TERMINATED_CODE, Transcript};
 
 /// How long the job's exit waits for a server that neither answers nor fails.
 const EXIT_WAIT: Duration = Duration::from_millis(1500);
@@ -197,10 +197,11 @@ impl Follower<'_> {
                     "the command writes faster than its logs can be read; skipping some",
                 );
             }
-            if event.message == Message::Terminated
+            // The job can die of a signal to all processes before the supervisor has got that signal.
+            if matches!(event.message, Message::Terminated | Message::Exit(TERMINATED_CODE))
                 && let Some(state) = slurm::final_state(self.transcript.report.attempt).await
             {
-                self.transcript.set_slurm_state(state);
+                self.transcript.set_slurm_state(state, event.time);
             }
             latest = event.time;
             self.transcript.add(event);

@@ -29,7 +29,7 @@ pub(super) fn parse_format(name: &str) -> Result<Compression> {
 
 /// Returns `None` unless `path` leads to a regular file.
 pub(super) fn stat_file(path: &Path) -> Option<Stat> {
-    fs::metadata(path).ok().filter(fs::Metadata::is_file).map(|metadata| Stat::from_metadata(&metadata))
+    fs::metadata(path).ok().filter(Metadata::is_file).map(|metadata| Stat::from_metadata(&metadata))
 }
 
 /// An open file.

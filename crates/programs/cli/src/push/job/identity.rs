@@ -57,10 +57,12 @@ pub(super) struct Identity {
     pub(super) labels: Labels,
     /// The first report, as if the command were the whole run.
     pub(super) report: StateReport,
-    /// A hash of the command line and the directory, which tells the commands of one run apart without showing their arguments.
+    /// A hash of the command line, the directory and the job, which tells the commands of one run apart without showing their arguments.
     pub(super) command_hash: u32,
     /// A hash that also covers the [settings](Environment::settings). A retry has that of the command that failed.
     pub(super) retry_hash: u32,
+    /// The ID of the job, or of the Slurm array whose task the job is.
+    pub(super) submission: String,
     /// The step of a Slurm job, which all ranks of one `srun` share, or 0.
     pub(super) step: u32,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
@@ -129,9 +131,19 @@ impl Identity {
             attempt: number("SLURM_RESTART_COUNT"),
             ..StateReport::default()
         };
-        let command_hash = hash(&(command, &environment.directory));
+        let command_hash = hash(&(command, &environment.directory, is_nested.then_some(&report.id)));
         let retry_hash = hash(&(command_hash, environment.settings()));
-        Self { labels, report, command_hash, retry_hash, step: number("SLURM_STEP_ID"), is_nested, start }
+        let submission = environment.get("SLURM_ARRAY_JOB_ID").unwrap_or(report.id.clone());
+        Self {
+            labels,
+            report,
+            command_hash,
+            retry_hash,
+            submission,
+            step: number("SLURM_STEP_ID"),
+            is_nested,
+            start,
+        }
     }
 }
 
@@ -293,6 +305,19 @@ mod tests {
         assert_ne!(fit, hash(&["python", "-m", "fit"], "/b", 0));
         assert_ne!(fit, hash(&["python", "-m", "test"], "/a", 0));
         assert_ne!(fit, hash(&["python", "-mfit"], "/a", 0));
+    }
+
+    #[test]
+    fn tasks_of_an_array_are_one_submission_and_do_not_retry_each_other() {
+        let [first, second] = [0, 1].map(|task| {
+            Identity::new(
+                &[],
+                &environment(&format!("SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID={task}"), "/"),
+                0,
+            )
+        });
+        assert_eq!([first.submission, second.submission], ["5", "5"]);
+        assert_ne!(first.retry_hash, second.retry_hash);
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(super) async fn final_state(attempt: u32) -> Option<&'static str> {
         return None;
     }
     let mut command = Command::new("squeue");
-    command.args(["--noheader", FORMAT, "--jobs", &super::identity::slurm_job(&env_var)?]);
+    command.args(["--noheader", "--states=all", FORMAT, "--jobs", &super::identity::slurm_job(&env_var)?]);
 
     // At a time limit, Slurm signals all processes of the job twice, which can end `squeue`.
     for _ in 0..TRIES {
@@ -41,7 +41,7 @@ fn parse(row: &str, attempt: u32) -> Option<&'static str> {
         [_, _, "TimeLimit", _] => "TIMEOUT",
         [_, _, "NodeDown", _] => "NODE_FAIL",
         // This is also how a job looks whose script has succeeded and left the command behind.
-        [_, "COMPLETING", "None", _] => "CANCELLED",
+        [_, "COMPLETING" | "CANCELLED", "None", _] => "CANCELLED",
         _ => return None,
     })
 }

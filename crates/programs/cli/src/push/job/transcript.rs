@@ -16,6 +16,8 @@ use crate::push::limits::ServerLimits;
 
 /// The exit code for `SIGINT`.
 pub(super) const INTERRUPTED: u8 = 128 + 2;
+/// The exit code for `SIGTERM`.
+pub(super) const TERMINATED_CODE: u8 = 128 + 15;
 
 pub(super) struct Transcript {
     parser: Parser,
@@ -34,7 +36,11 @@ impl Transcript {
         report_labels.set(state_report::LABEL, state_report::LABEL_VALUE);
 
         // The user's own labels can name the run and the rank, too.
-        let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
+        let id = match labels.get("job_id") {
+            // The run may go on in another job, whose commands then replace those of this one.
+            Some(own) if identity.is_nested && own != identity.report.id => identity.submission,
+            own => own.map_or(identity.report.id.clone(), str::to_owned),
+        };
         let hash = identity.retry_hash;
         let rank = labels.get("rank");
         let task = labels.get("task");
@@ -84,9 +90,13 @@ impl Transcript {
                 );
             }
             // Lightning exits with 0 when it runs out of time.
-            Message::Terminated => _ = self.state_after_signal.get_or_insert(State::Ended),
-            Message::Interrupted if !self.report.reason.is_empty() => {}
-            Message::Interrupted => self.state_after_signal = Some(State::Cancelled),
+            Message::Terminated if self.state_after_signal.is_none() => {
+                self.note_signal(State::Ended, TERMINATED, time);
+            }
+            Message::Interrupted if self.report.state == State::Running => {
+                self.state_after_signal = Some(State::Cancelled);
+            }
+            Message::Terminated | Message::Interrupted => {}
             Message::Exit(code) => self.end(code, time),
         }
     }
@@ -106,9 +116,18 @@ impl Transcript {
     }
 
     /// Makes the command end as its job does, whatever its exit code. `word` is a state such as `TIMEOUT`.
-    pub(super) fn set_slurm_state(&mut self, word: &str) {
-        self.state_after_signal = StateReport::default().with_slurm_state(word).map(|job| job.state);
-        self.report.reason = word.to_owned();
+    pub(super) fn set_slurm_state(&mut self, word: &str, now: Timestamp) {
+        if let Some(job) = StateReport::default().with_slurm_state(word) {
+            self.report.state = job.state;
+            self.note_signal(job.state, word, now);
+        }
+    }
+
+    /// Reports at once, because a command that is slow to end is killed together with its sender.
+    fn note_signal(&mut self, outcome: State, reason: &str, now: Timestamp) {
+        self.state_after_signal = Some(outcome);
+        self.report.reason = reason.to_owned();
+        self.add_report(Occasion::Change, now);
     }
 
     pub(super) fn take_entries(&mut self) -> Vec<InputEntry> {
@@ -122,7 +141,7 @@ impl Transcript {
             (None | Some(State::Ended), 1..) => State::Failed,
             (Some(state), _) => state,
         };
-        if self.state_after_signal == Some(State::Ended) {
+        if code == TERMINATED_CODE && self.report.reason.is_empty() {
             self.report.reason = TERMINATED.to_owned();
         }
         self.report.exit_code = Some(code.into());
@@ -177,6 +196,7 @@ mod tests {
             report,
             command_hash: 0xc0de,
             retry_hash: 0xfeed,
+            submission: "5".into(),
             step: 2,
             is_nested,
             start: 0,
@@ -188,8 +208,9 @@ mod tests {
         }
 
         let entries = transcript.take_entries();
-        assert_eq!(entries.len(), 2, "it adds no lines but its reports");
-        StateReport::parse(entries[1].line.as_bytes()).unwrap()
+        let reports = Vec::from_iter(entries.iter().map(|entry| StateReport::parse(entry.line.as_bytes())));
+        assert!(reports.iter().all(Result::is_ok), "it adds no lines but its reports");
+        reports.into_iter().next_back().unwrap().unwrap()
     }
 
     #[test]
@@ -212,6 +233,17 @@ mod tests {
         let report = last_report(&[], true, vec![Message::Terminated, Message::Exit(1)]);
         assert_eq!((report.state, &*report.reason), (State::Failed, TERMINATED));
         assert_eq!(last_report(&[], true, vec![Message::Exit(1)]).reason, "");
+        for only in [Message::Terminated, Message::Exit(TERMINATED_CODE)] {
+            assert_eq!(last_report(&[], true, vec![only]).reason, TERMINATED);
+        }
+    }
+
+    #[test]
+    fn a_run_that_the_user_names_keeps_the_id_of_its_job() {
+        for (job_id, is_nested, expected) in [("mine", true, "5"), ("7", true, "7"), ("mine", false, "mine")]
+        {
+            assert_eq!(last_report(&[("job_id", job_id)], is_nested, vec![]).id, expected);
+        }
     }
 
     #[test]
