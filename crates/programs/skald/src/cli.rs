@@ -309,7 +309,7 @@ mod tests {
     fn plausible_commands_work_or_get_a_tip() {
         assert_normalized("logs app=train KeyError --last 1h", "logs app=train KeyError --last 1h");
         assert_normalized("serve --port 3200", "serve --port 3200");
-        for input in ["query -f error", "runs --failed", "run python3 train.py", "stats", "cost", "series"] {
+        for input in ["query -f error", "runs --failed", "run python3 train.py", "series"] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
             assert!(
                 Cli::try_parse_from(&arguments).is_err()

@@ -189,7 +189,7 @@ mod tests {
     }
 
     fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
-        let report = StateReport { id: "7".into(), ..StateReport::default() };
+        let report = StateReport { id: "7".into(), state: State::Running, ..StateReport::default() };
         let labels = Labels::from_pairs(labels.to_vec());
         let identity = Identity {
             labels,
