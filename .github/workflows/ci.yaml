@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     # .ci/run installs Debian packages.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The partition test creates network namespaces.
       options: --init --privileged
     timeout-minutes: 120
@@ -31,7 +31,7 @@ jobs:
       - run: apt-get update && apt-get install -y python3-venv && rustup component add clippy rustfmt
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
@@ -51,6 +51,6 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --locked --no-fail-fast

@@ -31,7 +31,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7
-      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime strace
+      - run: rustup default 1.100 && sudo apt-get update && sudo apt-get install -y faketime strace
       - uses: Swatinem/rust-cache@v2
       - run: cargo ${{ matrix.command }}
 
@@ -44,7 +44,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7
-      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
+      - run: rustup default 1.100 && sudo apt-get update && sudo apt-get install -y faketime
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --no-run
       # rustdoc hangs under faketime. The skipped tests compare the clock with times from the kernel, which it does not shift.

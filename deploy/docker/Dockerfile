@@ -7,7 +7,7 @@
 
 # `build` compiles the binaries; `prebuilt` copies them from target/image.
 ARG BINARIES=build
-ARG BUILDER=rust:1.95-slim-trixie
+ARG BUILDER=rust:1.100-slim-trixie
 # Provides glibc, libgcc and CA certificates. It must use the same Debian release as the builder, so that glibc matches.
 # RELEASING.md says how to renew the digest.
 ARG SKALD_BASE_IMAGE=gcr.io/distroless/cc-debian13:nonroot@sha256:29ee70762214fe8190cea04ef1c0a84a8365879e047ce8f911ae5a5ab2355fa2

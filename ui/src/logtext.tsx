@@ -1,6 +1,6 @@
 /** Displays text from a log with its colors, indentation and line breaks. Use it wherever such text is shown. */
 
-import type { ComponentChildren, JSX } from 'preact'
+import type { CSSProperties, ComponentChildren } from 'preact'
 import { type Rgb, type Span, type Style, interpret, joinSpans } from './terminal'
 
 interface LogTextProps {
@@ -89,7 +89,7 @@ const GRAY: Rgb = [128, 128, 128]
 /** WCAG's minimum for text. */
 const MIN_CONTRAST = 4.5
 
-function toCss({ color, background, bold, dim, italic, underline, inverse }: Style): JSX.CSSProperties {
+function toCss({ color, background, bold, dim, italic, underline, inverse }: Style): CSSProperties {
   if (inverse) [color, background] = [background, color ?? GRAY]
   if (dim) color ??= GRAY
   return {

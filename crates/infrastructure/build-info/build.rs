@@ -5,6 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+// `Cargo.toml` says why this is a dependency.
+use aho_corasick as _;
+
 #[derive(Default)]
 struct Head {
     revision: Option<String>,

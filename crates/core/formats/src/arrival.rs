@@ -35,7 +35,7 @@ impl ArrivalClock {
     pub fn reserve(&self, count: usize, now: Timestamp) -> Timestamp {
         let mut first = 0;
         // The closure never returns `None`, so the update cannot fail.
-        let _ = self.next.fetch_update(Ordering::AcqRel, Ordering::Acquire, |next| {
+        let _ = self.next.try_update(Ordering::AcqRel, Ordering::Acquire, |next| {
             first = if next.since(now) > MAX_LEAD { now } else { next.max(now) };
             Some(first.saturating_add_unsigned(count as u64))
         });

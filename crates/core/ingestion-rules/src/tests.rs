@@ -15,7 +15,7 @@ fn batch(entries: &[(&str, i64, &str, &str)]) -> Batch {
     let mut body = b"framing".to_vec();
     let mut metadata = Vec::new();
     for (index, (app, timestamp, line, note)) in (0..).zip(entries) {
-        let packed = Labels::from_pairs(Some(("note", *note)).filter(|_| !note.is_empty()));
+        let packed = Labels::from_pairs((!note.is_empty()).then_some(("note", *note)));
         batch.entries.refs.push(EntryRef {
             timestamp: *timestamp,
             line_start: body.len() as u32,

@@ -11,6 +11,9 @@
 //! assert!(line.contains(skald_build_info::REVISION));
 //! ```
 
+// `Cargo.toml` says why this is a dependency.
+use heck as _;
+
 /// The semantic version of the release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -4,7 +4,7 @@ use skald_model::{TimeRange, Timestamp};
 use smallvec::SmallVec;
 
 /// A short list of time ranges.
-pub(crate) type Ranges = SmallVec<[TimeRange; 2]>;
+pub(crate) type Ranges = SmallVec<TimeRange, 2>;
 
 /// Returns `min..=max` minus the `removed` ranges, as sorted, disjoint ranges.
 pub(crate) fn subtract(min: Timestamp, max: Timestamp, mut removed: Ranges) -> Ranges {

@@ -11,7 +11,7 @@ pub struct RowRules {
     /// Rows outside these ranges are removed.
     pub(crate) kept_ranges: Ranges,
     /// The indexes of the delete requests that must be evaluated on each row.
-    pub(crate) delete_indexes: SmallVec<[u32; 2]>,
+    pub(crate) delete_indexes: SmallVec<u32, 2>,
 }
 
 impl RowRules {

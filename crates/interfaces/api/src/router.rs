@@ -93,7 +93,7 @@ pub struct ApiDeps {
 }
 
 /// Smaller responses are not compressed. Loki uses the same threshold.
-const COMPRESSION_THRESHOLD_BYTES: u16 = 1400;
+const COMPRESSION_THRESHOLD_BYTES: u64 = 1400;
 
 /// A router together with its route table.
 pub struct Api {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use argon2::password_hash::rand_core::{OsRng, RngCore as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, StatusCode, header};
@@ -86,9 +85,7 @@ struct QueueKey {
 
 impl PasswordVerifier {
     pub(super) fn new() -> Self {
-        let mut secret = [0; 32];
-        OsRng.fill_bytes(&mut secret);
-
+        let secret = crate::secrets::random_key();
         // Password verification may use at most half of the cores.
         let max_concurrency = skald_runtime::threads::cores().div_ceil(2);
 

@@ -2,8 +2,7 @@
 
 use anyhow::bail;
 use argon2::Argon2;
-use argon2::password_hash::rand_core::OsRng;
-use argon2::password_hash::{PasswordHashString, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _, phc};
 use sha2::{Digest as _, Sha256};
 
 /// Minimum length of a token, in bytes. Tokens are stored under a fast hash, so they need high entropy.
@@ -11,7 +10,7 @@ pub const MIN_TOKEN_BYTES: usize = 32;
 
 /// A salted Argon2id password hash (RFC 9106).
 #[derive(Clone, Debug)]
-pub(super) struct PasswordHash(PasswordHashString);
+pub(super) struct PasswordHash(String);
 
 /// The SHA-256 hash of a token. Tokens are long and random, so they do not need a slow hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,21 +18,21 @@ pub(super) struct TokenHash([u8; 32]);
 
 impl PasswordHash {
     pub(super) fn parse(encoded: &str) -> anyhow::Result<Self> {
-        let hash = PasswordHashString::new(encoded).map_err(anyhow::Error::msg)?;
-        if hash.algorithm() != argon2::ARGON2ID_IDENT {
-            bail!("unsupported algorithm: expected argon2id, got {}", hash.algorithm());
+        let hash = phc::PasswordHash::new(encoded).map_err(anyhow::Error::msg)?;
+        if hash.algorithm != argon2::ARGON2ID_IDENT {
+            bail!("unsupported algorithm: expected argon2id, got {}", hash.algorithm);
         }
-        Ok(Self(hash))
+        Ok(Self(encoded.to_owned()))
     }
 
     /// Returns the hash in the PHC string format used by the users file.
     pub(super) fn as_str(&self) -> &str {
-        self.0.as_str()
+        &self.0
     }
 
     /// Returns `true` if `password` matches this hash. Blocks for tens of milliseconds.
     pub(super) fn matches(&self, password: &str) -> bool {
-        Argon2::default().verify_password(password.as_bytes(), &self.0.password_hash()).is_ok()
+        Argon2::default().verify_password(password.as_bytes(), self.as_str()).is_ok()
     }
 }
 
@@ -65,8 +64,7 @@ pub fn hash_password(password: &str) -> anyhow::Result<String> {
         bail!("password is empty");
     }
 
-    let salt = SaltString::generate(&mut OsRng);
-    let hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(anyhow::Error::msg)?;
+    let hash = Argon2::default().hash_password(password.as_bytes()).map_err(anyhow::Error::msg)?;
     Ok(hash.to_string())
 }
 
@@ -83,5 +81,12 @@ pub fn hash_token(token: &str) -> anyhow::Result<String> {
         );
     }
 
-    Ok(format!("{:x}", Sha256::digest(token)))
+    Ok(Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Returns a key from the operating system's source of randomness.
+pub(crate) fn random_key() -> [u8; 32] {
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).expect("the operating system has a source of randomness");
+    key
 }

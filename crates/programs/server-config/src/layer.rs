@@ -14,6 +14,9 @@ use super::keys::{Effect, Variable};
 use super::precedence::{Precedence, get, slot};
 use super::{Flag, flags, keys, loki_file, storage};
 
+/// What Figment calls a [`Layer`].
+const LAYER_NAME: &str = "configuration";
+
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
 pub(crate) struct Layer {
     /// The source, for error messages.
@@ -203,7 +206,7 @@ impl Origin {
 impl Provider for Layer {
     fn metadata(&self) -> Metadata {
         let origin = self.origin.clone();
-        Metadata::named("configuration").interpolater(move |_, path| origin.describe(path))
+        Metadata::named(LAYER_NAME).interpolater(move |_, path| origin.describe(path))
     }
 
     fn data(&self) -> figment::Result<Profiles<Profile, Dict>> {
@@ -216,9 +219,11 @@ impl Provider for Layer {
 /// Describes an invalid value, prefixed with its source.
 pub(crate) fn describe_error(error: &figment::Error) -> String {
     let path: Vec<&str> = error.path.iter().map(String::as_str).collect();
-    let source = match &error.metadata {
-        Some(metadata) => metadata.interpolate(&Profile::Default, &path),
-        None => path.join("."),
+    // A section has the defaults as a further origin, and may have keys from several layers.
+    let layers = error.origins().iter().filter(|origin| origin.metadata.name == LAYER_NAME);
+    let source = match Vec::from_iter(layers)[..] {
+        [layer] => layer.metadata.interpolate(&Profile::Default, &path),
+        _ => path.join("."),
     };
 
     match &error.kind {

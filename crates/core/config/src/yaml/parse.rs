@@ -113,41 +113,41 @@ impl TreeBuilder {
     /// Returns the root of a document once it is complete.
     fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<Option<Node>, Error> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 let is_plain = match tag {
                     // YAML reads an unquoted `!secret` as a tag on an empty value, which is rarely what was meant.
                     Some(tag) if text.is_empty() && !tag.is_yaml_core_schema() => {
                         return Err(Error::invalid(line, "quote a value that starts with !"));
                     }
                     Some(tag) => ["null", "bool", "int", "float"].contains(&tag.suffix()),
-                    None => style == ScalarStyle::Plain,
+                    None => matches!(style, ScalarStyle::Plain { .. }),
                 };
 
                 let node = Node::scalar(line, &text, is_plain.then_some(self.options.schema));
-                self.add(Subtree { node, bytes: NODE_BYTES + text.len(), depth: 0 }, anchor)
+                self.add(Subtree { node, bytes: NODE_BYTES + text.len(), depth: 0 }, anchor_id)
             }
-            Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
+            Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } => {
                 self.stack.push(OpenCollection {
                     line,
-                    anchor,
+                    anchor: anchor_id,
                     items: Vec::new(),
                     bytes: NODE_BYTES,
                     depth: 1,
                 });
                 Ok(None)
             }
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some(OpenCollection { line, anchor, items, bytes, depth }) = self.stack.pop() else {
                     return Ok(None);
                 };
 
                 let node = match event {
-                    Event::MappingEnd => Node::mapping(line, collect_pairs(&items)?),
+                    Event::MappingEnd { .. } => Node::mapping(line, collect_pairs(&items)?),
                     _ => Node::sequence(line, items),
                 };
                 self.add(Subtree { node, bytes, depth }, anchor)
             }
-            Event::Alias(anchor) => self.add_alias(anchor, line),
+            Event::Alias { anchor_id, .. } => self.add_alias(anchor_id, line),
             _ => Ok(None),
         }
     }

@@ -24,7 +24,7 @@ pub(super) struct Execution<'a, 'm> {
     template: &'a Template,
     host: &'a dyn Host,
     /// The variable stack, including the frames of calling templates.
-    variables: SmallVec<[Variable<'a>; 2]>,
+    variables: SmallVec<Variable<'a>, 2>,
     /// The index in `variables` at which the current template's frame starts.
     frame_start: usize,
     meter: &'m mut Meter,
@@ -369,7 +369,7 @@ impl<'a, 'm> Execution<'a, 'm> {
             return Ok(piped.unwrap_or(value));
         }
 
-        let mut values: SmallVec<[Value<'a>; 4]> = receiver.into_iter().collect();
+        let mut values: SmallVec<Value<'a>, 4> = receiver.into_iter().collect();
         for operand in operands {
             let value = self.eval_operand(operand, dot)?;
             let value = self.materialize_record(value)?;

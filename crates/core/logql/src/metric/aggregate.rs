@@ -235,7 +235,7 @@ pub(crate) const SERIES_OVERHEAD_BYTES: usize = 100;
 /// The non-empty buckets of one series, sorted by bucket index. An instant query has only one bucket, which
 /// is stored inline.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Buckets(pub(crate) SmallVec<[(i64, Accumulator); 1]>);
+pub(crate) struct Buckets(pub(crate) SmallVec<(i64, Accumulator), 1>);
 
 impl Buckets {
     /// Adds a sample and returns the estimated change in memory usage, in bytes.

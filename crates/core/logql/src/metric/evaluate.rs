@@ -20,7 +20,7 @@ use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashMap;
 use skald_model::result::{QueryData, Series};
 use skald_model::{Cancellation, Error, Labels, LabelsRef, StringInterner, Timestamp};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::binary::Operation;
 use super::aggregate::{Accumulator, Buckets, PartialAggregate, PipelineFailure, SERIES_OVERHEAD_BYTES};
@@ -37,7 +37,7 @@ struct DenseSeries {
     values: Slots,
 }
 
-type Slots = SmallVec<[Option<f64>; 1]>;
+type Slots = SmallVec<Option<f64>, 1>;
 
 enum NodeValue {
     Scalar(f64),
@@ -231,7 +231,10 @@ impl Evaluator<'_> {
     }
 
     fn constant(&self, value: f64) -> Vec<DenseSeries> {
-        vec![DenseSeries { labels: Labels::empty(), values: smallvec![Some(value); self.chunk.len()] }]
+        vec![DenseSeries {
+            labels: Labels::empty(),
+            values: std::iter::repeat_n(Some(value), self.chunk.len()).collect(),
+        }]
     }
 
     fn eval_series(&mut self, expr: &MetricExpr) -> Result<Vec<DenseSeries>, Error> {

@@ -169,7 +169,7 @@ impl EntryEvaluation<'_> {
 
     fn format_labels(&mut self, formats: &[(NameId, Assignment)]) {
         // Buffer the results, so that a template does not see the output of earlier templates in this stage.
-        let mut results: SmallVec<[(NameId, Vec<u8>); 2]> = SmallVec::new();
+        let mut results: SmallVec<(NameId, Vec<u8>), 2> = SmallVec::new();
         let mut last_error = None;
 
         for (id, assignment) in formats {
@@ -301,7 +301,7 @@ fn drop_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
 }
 
 fn keep_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
-    let removed: SmallVec<[NameId; 32]> =
+    let removed: SmallVec<NameId, 32> =
         state.label_ids().filter(|id| !targets.iter().any(|target| target.keeps(state, *id))).collect();
     for id in removed {
         state.remove(id);

@@ -71,7 +71,7 @@ pub(super) fn decode_entry_keys<C: FromIterator<EntryKey>>(bytes: &[u8]) -> Resu
     if !bytes.len().is_multiple_of(ENTRY_KEY_BYTES) {
         return Err(Error::invalid("truncated list of entry keys"));
     }
-    let keys = bytes.chunks_exact(ENTRY_KEY_BYTES).map(|mut key| EntryKey {
+    let keys = bytes.chunks(ENTRY_KEY_BYTES).map(|mut key| EntryKey {
         stream: StreamId(key.get_u64_le()),
         timestamp: key.get_i64_le(),
         hash: EntryHash(key.get_u128_le()),

@@ -66,7 +66,7 @@ fn encode_block(deltas: &mut [i64; BLOCK_SIZE], count: usize, out: &mut Vec<u8>)
 
     let widths_offset = out.len();
     out.extend_from_slice(&[0; MINIBLOCKS_PER_BLOCK]);
-    let miniblocks = deltas.chunks_exact(MINIBLOCK_SIZE).take(count.div_ceil(MINIBLOCK_SIZE));
+    let miniblocks = deltas.as_chunks::<MINIBLOCK_SIZE>().0.iter().take(count.div_ceil(MINIBLOCK_SIZE));
     for (i, miniblock) in miniblocks.enumerate() {
         let relative = miniblock.iter().map(|delta| delta.wrapping_sub(min_delta) as u64);
         let used_bits = relative.clone().fold(0, |bits, delta| bits | delta);

@@ -570,12 +570,11 @@ impl PageLayout {
         let end_row = end_row.ok_or_else(|| corrupt("footer", "row count exceeds the block limit"))?;
         let rows = self.rows..end_row;
 
-        let offset_indexes = metadata.offset_index().and_then(|groups| groups.get(ordinal));
-        let offset_indexes = offset_indexes.map(Vec::as_slice).unwrap_or_default();
+        let page_index = metadata.page_index_for_row_group(ordinal);
         for (column, pages) in READ_COLUMNS.into_iter().zip(self.pages.columns_mut()) {
             let chunk = group.columns().get(column as usize);
             check_codec(column, chunk.map(|chunk| chunk.compression()))?;
-            let Some(index) = offset_indexes.get(column as usize) else {
+            let Some(index) = page_index.offset_index(column as usize) else {
                 return Err(corrupt("page index", "missing offset index"));
             };
             for location in index.page_locations() {
@@ -583,14 +582,14 @@ impl PageLayout {
             }
         }
 
-        let timestamps = metadata.column_index().and_then(|groups| groups.get(ordinal)?.first());
-        let Some(ColumnIndexMetaData::INT64(timestamps)) = timestamps else {
+        let Some(ColumnIndexMetaData::INT64(timestamps)) = page_index.column_index(0) else {
             return Err(corrupt("page index", "missing timestamp column index"));
         };
         let bounds = timestamps.min_values().iter().zip(timestamps.max_values());
         self.pages.timestamp_bounds.extend(bounds.map(|(&min, &max)| TimeBounds { min, max }));
 
-        let nanos_dictionary = nanos_dictionary(group, offset_indexes, tail_offset)?;
+        let nanos_dictionary =
+            nanos_dictionary(group, page_index.offset_index(Column::Nanos as usize), tail_offset)?;
         self.row_groups.push(RowGroup { first_row: rows.start, nanos_dictionary });
         self.rows = rows.end;
         Ok(())
@@ -644,13 +643,12 @@ fn check_codec(column: Column, found: Option<Compression>) -> Result<()> {
 /// Returns the byte range of the `nanos` dictionary page, which ends at the column's first data page.
 fn nanos_dictionary(
     group: &RowGroupMetaData,
-    offset_indexes: &[OffsetIndexMetaData],
+    offset_index: Option<&OffsetIndexMetaData>,
     tail_offset: u64,
 ) -> Result<Range<u64>> {
     let chunk = group.columns().get(Column::Nanos as usize);
     let start = chunk.and_then(|chunk| u64::try_from(chunk.dictionary_page_offset()?).ok());
-    let first_page =
-        offset_indexes.get(Column::Nanos as usize).and_then(|index| index.page_locations().first());
+    let first_page = offset_index.and_then(|index| index.page_locations().first());
     let end = first_page.and_then(|page| u64::try_from(page.offset).ok());
 
     match (start, end) {

@@ -60,11 +60,12 @@ pub(crate) fn row_group_layouts(
     derived: &[DerivedColumns],
     tail_offset: u64,
 ) -> Vec<Option<RowGroupLayout>> {
-    let Some(index) = metadata.offset_index() else { return Vec::new() };
+    let Some(index) = metadata.page_index() else { return Vec::new() };
 
     let mut line_page = 0;
-    let groups = index.iter().enumerate().map(|(ordinal, columns)| {
-        let line_pages = line_page..line_page + columns.get(Column::Line as usize)?.page_locations().len();
+    let groups = (0..metadata.num_row_groups()).map(|ordinal| {
+        let line_pages =
+            line_page..line_page + index.offset_index(ordinal, Column::Line as usize)?.page_locations().len();
         line_page = line_pages.end;
 
         let meta = row_group_meta(metadata, ordinal)?;
@@ -94,7 +95,8 @@ fn column_chunk_meta(
     column: Column,
     chunk: &ColumnChunkMetaData,
 ) -> Option<ColumnChunkMeta> {
-    let locations = metadata.offset_index()?.get(group)?.get(column as usize)?.page_locations();
+    let page_index = metadata.page_index()?;
+    let locations = page_index.offset_index(group, column as usize)?.page_locations();
     let mut pages = Vec::with_capacity(locations.len());
     for location in locations {
         pages.push(PageLocation {
@@ -106,9 +108,9 @@ fn column_chunk_meta(
     let dictionary_offset =
         if column.has_dictionary() { Some(chunk.dictionary_page_offset()?.try_into().ok()?) } else { None };
 
-    let bounds = match metadata.column_index()?.get(group)?.get(column as usize)? {
-        ColumnIndexMetaData::NONE => None,
-        index => {
+    let bounds = match page_index.column_index(group, column as usize) {
+        None => None,
+        Some(index) => {
             let per_page = page_bounds(index).filter(|bounds| bounds.len() == pages.len())?;
             Some(ChunkBounds { chunk: chunk_bounds(chunk.statistics()?)?, pages: per_page })
         }

@@ -192,7 +192,7 @@ impl CacheFiles {
         let pages = File::options().write(true).open(file_path(&self.directory, id, "pages"))?;
         let index = File::options().write(true).open(&index_path)?;
 
-        for (position, encoded) in fs::read(&index_path)?.chunks_exact(RECORD_BYTES).enumerate() {
+        for (position, encoded) in fs::read(&index_path)?.as_chunks::<RECORD_BYTES>().0.iter().enumerate() {
             let Some(Record { key, location }) = Record::decode(encoded, id) else { continue };
             if !live.contains(&key.file) {
                 pages.write_all_at(&vec![0; location.length as usize], u64::from(location.offset))?;
@@ -296,7 +296,7 @@ impl Index {
         let records = fs::read(file_path(directory, id, "index"))?;
 
         let mut bytes = 0;
-        for encoded in records.chunks_exact(RECORD_BYTES) {
+        for encoded in records.as_chunks::<RECORD_BYTES>().0 {
             let Some(Record { key, location }) = Record::decode(encoded, id) else { continue };
             if u64::from(location.offset) + u64::from(location.length) <= length {
                 bytes += u64::from(location.length).max(MIN_PAGE_BYTES);

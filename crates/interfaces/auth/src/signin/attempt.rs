@@ -1,6 +1,5 @@
 //! The secrets of one sign-in, between the redirect to the provider and the callback.
 
-use argon2::password_hash::rand_core::{OsRng, RngCore as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use sha2::{Digest as _, Sha256};
@@ -20,9 +19,7 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn new(next: &str) -> Self {
-        let mut secret = [0; 32];
-        OsRng.fill_bytes(&mut secret);
-
+        let secret = crate::secrets::random_key();
         let next = if next.len() <= MAX_NEXT_BYTES { next } else { "/" };
         Self { secret, next: next.to_owned() }
     }

@@ -39,7 +39,7 @@ const MIN_LABEL_LIMIT_BYTES: u64 = 1 << 20;
 const MAX_RETAINED_STREAM_BYTES: usize = 64 << 10;
 
 /// The names and values of an entry's structured metadata.
-type Metadata<'a> = SmallVec<[(&'a [u8], &'a [u8]); 8]>;
+type Metadata<'a> = SmallVec<(&'a [u8], &'a [u8]), 8>;
 
 /// The labels and the tenant that a client adds to entries.
 #[derive(Clone, Debug, Default)]

@@ -33,7 +33,7 @@ impl DescriptorBudget {
 
     pub(super) fn try_acquire(self: &Arc<Self>) -> Option<Permit> {
         let increment = |used: usize| (used < self.limit).then_some(used + 1);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
         Some(Permit(self.clone()))
     }
 

@@ -62,7 +62,7 @@ pub(super) struct GenerationOrder {
 /// The files that one target has discovered at one path. They are generations of the same log.
 #[derive(Default)]
 struct Stream {
-    keys: SmallVec<[Key; 2]>,
+    keys: SmallVec<Key, 2>,
     labels: Option<Arc<LabelSet>>,
     /// `Some` while the stream is listed in the metrics and on the status pages.
     counters: Option<Arc<FileCounters>>,

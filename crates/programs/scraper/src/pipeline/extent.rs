@@ -21,7 +21,7 @@ pub(crate) struct Origin {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extent {
     /// Pairs of a file ID and a range of positions, in the order of reading.
-    ranges: SmallVec<[(u32, Range<u64>); 1]>,
+    ranges: SmallVec<(u32, Range<u64>), 1>,
     pub(crate) offsets: Offsets,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Offsets {
 impl Extent {
     /// Creates the extent of the line from `origin` to the position `end`.
     pub(crate) fn new(origin: Origin, end: u64) -> Self {
-        let ranges = SmallVec::from_buf([(origin.file, origin.start..end)]);
+        let ranges = SmallVec::from([(origin.file, origin.start..end)]);
         Self { ranges, offsets: Offsets::default() }
     }
 

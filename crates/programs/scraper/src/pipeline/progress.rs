@@ -22,7 +22,7 @@ use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
 use skald_model::time::TimestampExt as _;
 use skald_records::launcher::Prefix;
 use skald_records::trace::PYTHON_START;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
@@ -68,7 +68,7 @@ struct Part {
     bar: Option<Bar>,
 }
 
-type Parts = SmallVec<[Part; 2]>;
+type Parts = SmallVec<Part, 2>;
 
 /// A frame without the control sequences at its ends.
 struct Trimmed {
@@ -202,10 +202,10 @@ fn split_after_bar(line: &[u8]) -> Parts {
     if let Some(Bar { len, .. }) = Bar::parse(line) {
         let rest = &line[len..];
         if Prefix::parse(rest).is_some() || memmem::find(rest, PYTHON_START.as_bytes()).is_some() {
-            return smallvec![Part::text(0..len), Part::text(len..line.len())];
+            return [Part::text(0..len), Part::text(len..line.len())].into();
         }
     }
-    smallvec![Part::text(0..line.len())]
+    [Part::text(0..line.len())].into()
 }
 
 /// Returns the parts of `line` that become entries.
@@ -220,7 +220,7 @@ fn select_parts(line: &[u8]) -> Parts {
         let Trimmed { range, moves_up } = trim_controls(line, start..end);
         start = end + 1;
         if parts.len() > MAX_PARTS {
-            return smallvec![Part::text(0..line.len())];
+            return [Part::text(0..line.len())].into();
         }
 
         if let Some(bar) = Bar::parse(&line[range.clone()]) {
@@ -239,7 +239,7 @@ fn select_parts(line: &[u8]) -> Parts {
     match (parts.first(), parts.last()) {
         // An ordinary line stays one entry.
         (Some(first), Some(last)) if !has_progress && !line.starts_with(b"\r") => {
-            smallvec![Part::text(first.range.start..last.range.end)]
+            [Part::text(first.range.start..last.range.end)].into()
         }
         _ => parts,
     }

@@ -114,7 +114,7 @@ fn watch_clock(context: &NodeContext) {
     let should_save = context.targets.has(Role::Compactor);
 
     context.tasks.spawn_cancellable("clock-guard", async move {
-        for tick in 0u64.. {
+        for tick in 0..=u64::MAX {
             let elapsed = if tick == 0 { Duration::ZERO } else { CLOCK_CHECK_INTERVAL };
             let ahead_seconds = guard.advance(clock.now(), elapsed).await.as_secs() as i64;
             let is_save_tick = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);

@@ -9,7 +9,6 @@
 use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair;
 use skald_model::{Error, Labels};
-use smallvec::smallvec;
 
 use super::vector::{Group, Members, group_by};
 use super::{DenseSeries, NodeValue, merge_duplicate_series};
@@ -228,7 +227,10 @@ impl JoinOutput {
     /// Sets a sample. Fails if it is already set, or if there are too many series.
     fn set(&mut self, labels: Labels, step: usize, value: Option<f64>) -> Result<(), Error> {
         let row = *self.row_by_labels.entry(labels).or_insert_with_key(|labels| {
-            self.rows.push(DenseSeries { labels: labels.clone(), values: smallvec![None; self.steps] });
+            self.rows.push(DenseSeries {
+                labels: labels.clone(),
+                values: std::iter::repeat_n(None, self.steps).collect(),
+            });
             self.rows.len() - 1
         });
         if self.rows.len() > self.max_series {

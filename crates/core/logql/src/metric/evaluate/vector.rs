@@ -15,7 +15,7 @@ use crate::metric::finalize::GroupStats;
 use crate::metric::plan::SINGLE_GROUP;
 
 /// The indexes of the series in a group.
-pub(super) type Members = SmallVec<[usize; 2]>;
+pub(super) type Members = SmallVec<usize, 2>;
 
 /// The series that share a key.
 pub(super) struct Group {

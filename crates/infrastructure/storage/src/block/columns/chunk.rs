@@ -215,7 +215,7 @@ impl PackedColumn {
         let mut spread = vec![0; self.rows.next_multiple_of(u64::BITS as usize)];
         let mut rest = &codes[..];
         let words = self.data[offset..][..self.rows.div_ceil(8)].chunks(size_of::<u64>());
-        for (rows, word) in spread.chunks_exact_mut(u64::BITS as usize).zip(words) {
+        for (rows, word) in spread.as_chunks_mut::<{ u64::BITS as usize }>().0.iter_mut().zip(words) {
             let mut present = word.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
             for code in rest.split_off(..present.count_ones() as usize).ok_or_else(malformed)? {
                 rows[present.trailing_zeros() as usize] = *code;

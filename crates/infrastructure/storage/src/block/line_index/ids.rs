@@ -261,7 +261,7 @@ impl IdFilter {
         let mut slice_entries_offset = flags_offset + pages;
         let mut slices_offset = data_offset;
         let mut windows = Vec::new();
-        for entry in header.get(HEADER_PREFIX_LEN..flags_offset)?.chunks_exact(WINDOW_ENTRY_LEN) {
+        for entry in header.get(HEADER_PREFIX_LEN..flags_offset)?.as_chunks::<WINDOW_ENTRY_LEN>().0 {
             let window = Window::parse(entry, first_page, slice_entries_offset, slices_offset)?;
             first_page = window.pages.end;
             slice_entries_offset += window.slice_count() * SLICE_ENTRY_LEN;
