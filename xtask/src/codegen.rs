@@ -45,7 +45,7 @@ fn generate() -> Result<BTreeMap<String, String>> {
     let mut generated = BTreeMap::new();
     for entry in fs::read_dir(out.path())? {
         let path = entry?.path();
-        let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+        let name = path.file_name().map_or_default(|n| n.to_string_lossy().into_owned());
         generated.insert(name, fs::read_to_string(&path)?);
     }
     Ok(generated)

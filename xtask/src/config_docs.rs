@@ -143,7 +143,7 @@ fn row_key(line: &str) -> Option<&str> {
 
 /// Returns the sections of a marker. That of the top level has none.
 fn parse_marker(line: &str) -> Option<Vec<&str>> {
-    Some(line.strip_prefix("<!-- keys:")?.strip_suffix("-->")?.split_whitespace().collect())
+    Some(line.strip_circumfix("<!-- keys:", "-->")?.split_whitespace().collect())
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(super) fn package(fields: &Control<'_>, files: &[File]) -> Result<Vec<u8>> {
 
 fn control_file(fields: &Control<'_>, files: &[File]) -> String {
     let Control { version, maintainer, homepage, glibc_version } = fields;
-    let homepage_line = homepage.map(|url| format!("Homepage: {url}\n")).unwrap_or_default();
+    let homepage_line = homepage.map_or_default(|url| format!("Homepage: {url}\n"));
     let kilobytes: usize = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum();
     format!(
         "Package: skald\n\

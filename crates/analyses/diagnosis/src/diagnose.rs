@@ -75,7 +75,7 @@ fn diagnose_tasks(
     let last_progress =
         events.iter().rfind(|event| event.progress.is_some()).map_or(Timestamp::MIN, Event::time);
     let job = evidence.job.as_ref().filter(|job| job.latest().state != State::Ended);
-    let attempt_starts = job.map(Job::attempt_starts).unwrap_or_default();
+    let attempt_starts = job.map_or_default(Job::attempt_starts);
     let is_past = |event: &Event<'_>| {
         let start = attempt_starts.get(event.line.origin.host.as_str()).or(attempt_starts.get(""));
         let failure = job.and_then(|job| job.retried.get(&event.line.source.command));
@@ -202,7 +202,7 @@ impl Context<'_> {
         }
 
         let cause = outcome.findings.first().filter(|cause| !cause.recovered);
-        let cause = cause.map(|cause| cause.message.clone()).unwrap_or_default();
+        let cause = cause.map_or_default(|cause| cause.message.clone());
         Task { name: name.to_owned(), tries, cause, query: String::new() }
     }
 

@@ -61,7 +61,7 @@ impl Log {
     /// Returns the status and the cause just after the last line.
     fn state(&mut self) -> String {
         let Diagnosis { status, findings, .. } = self.diagnose_after(1);
-        format!("{status:?} {}", findings.first().map(Finding::summary).unwrap_or_default()).trim().to_owned()
+        format!("{status:?} {}", findings.first().map_or_default(Finding::summary)).trim().to_owned()
     }
 
     fn raise(&mut self, seconds: f64, ranks: &[u32], exception: &str) -> &mut Self {
@@ -82,7 +82,7 @@ impl Log {
     #[track_caller]
     fn expect(&mut self, status: Status, cause: &str) -> Diagnosis {
         let diagnosis = self.diagnose_after(3600);
-        let summary = diagnosis.findings.first().map(Finding::summary).unwrap_or_default();
+        let summary = diagnosis.findings.first().map_or_default(Finding::summary);
         let is_expected = summary.starts_with(cause) && summary.is_empty() == cause.is_empty();
         assert!(diagnosis.status == status && is_expected, "{:?}, {summary:?}", diagnosis.status);
         diagnosis

@@ -432,7 +432,7 @@ impl Places {
         let parts =
             Vec::from_iter(parts.into_iter().filter_map(|(name, value)| Some((name, regex::escape(value?)))));
         let folder = Vec::from_iter(parts.iter().map(|(name, value)| format!("{name}={value}/"))).concat();
-        let file = number.as_ref().map(|number| format!(r"attempt={number}\.log")).unwrap_or_default();
+        let file = number.as_ref().map_or_default(|number| format!(r"attempt={number}\.log"));
         let files = format!("{FILENAME}=~{}", quote(&format!(".*{folder}{file}.*")));
         let nearby = loosely(&self.all, identity::namespace_matchers(&self.stream));
 

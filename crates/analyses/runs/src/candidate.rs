@@ -188,10 +188,8 @@ impl Candidate {
         self.max_pause = self.max_pause.max(labels.get(MAX_PAUSE_LABEL).and_then(parse_pause));
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
-        let process = Process {
-            labels: process_labels(labels),
-            path: file.map(|file| file.run.clone()).unwrap_or_default(),
-        };
+        let process =
+            Process { labels: process_labels(labels), path: file.map_or_default(|file| file.run.clone()) };
         self.processes.entry(process).or_default().merge(extent);
         if let Some(file) = file
             && !self.files.contains_key(&file.source.file)

@@ -295,7 +295,7 @@ impl Request<'_> {
 
         // Trials that share a stream may overlap.
         let runs = resolve(&analyzer, &limits, &locator, times).await?;
-        let file = metadata.get(FILENAME).map(|path| RunFile::new(path).run).unwrap_or_default();
+        let file = metadata.get(FILENAME).map_or_default(|path| RunFile::new(path).run);
         Ok(runs.into_iter().rev().max_by_key(|run| run.candidate.has_name(&file)))
     }
 

@@ -249,7 +249,7 @@ fn modify(value: String, modifier: &str) -> Option<String> {
 
 fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
     let mut chars = text.chars();
-    chars.next().map(|c| map(c) + chars.as_str()).unwrap_or_default()
+    chars.next().map_or_default(|c| map(c) + chars.as_str())
 }
 
 /// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or all if `OFFSET` is not a number.

@@ -212,7 +212,7 @@ fn is_host_and_port(text: &str) -> bool {
         Some((host, port)) if port.parse::<u16>().is_ok() => host,
         _ => text,
     };
-    match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    match host.strip_circumfix('[', ']') {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => host.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_')),
     }

@@ -231,8 +231,7 @@ impl Membership {
 
     /// Publishes the local ingester's [`MemberInfo::guarantee`].
     pub async fn set_guarantee(&self, guarantee: Guarantee) {
-        self.set("factor", guarantee.written_factor.map(|factor| factor.to_string()).unwrap_or_default())
-            .await;
+        self.set("factor", guarantee.written_factor.map_or_default(|factor| factor.to_string())).await;
         self.set("spans_zones", guarantee.spans_zones.to_string()).await;
     }
 

@@ -618,7 +618,7 @@ impl ServerState {
 
     /// Builds a 503 response that cites the setting for the exhausted limit.
     fn reject(&self, overload: Overload) -> Response {
-        let settings = self.limits.public_port.as_ref().map(|port| port.setting_names).unwrap_or_default();
+        let settings = self.limits.public_port.as_ref().map_or_default(|port| port.setting_names);
         let (reason, setting) = match overload {
             Overload::Connections => ("too many active connections", settings.connections),
             Overload::ResponseMemory => {

@@ -101,7 +101,7 @@ impl Telemetry {
 fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         let message = info.payload_as_str().unwrap_or("no message");
-        let location = info.location().map(ToString::to_string).unwrap_or_default();
+        let location = info.location().map_or_default(ToString::to_string);
         tracing::error!(panic = message, location, "panic");
     }));
 }

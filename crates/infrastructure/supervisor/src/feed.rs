@@ -102,7 +102,7 @@ impl Feed {
 
     /// Has the supervisor exit with `code` in place of the job's. `None` says that one may follow, so that it waits longer.
     pub fn set_exit_code(&self, code: Option<u8>) {
-        let line = format!("{EXIT_CODE}{}\n", code.map(|code| code.to_string()).unwrap_or_default());
+        let line = format!("{EXIT_CODE}{}\n", code.map_or_default(|code| code.to_string()));
         let _ = io::stderr().write_all(line.as_bytes());
     }
 

@@ -184,7 +184,7 @@ mod tests {
     /// Reads a body made of `frames`, with `len` as its `Content-Length` and a size limit of `limit` bytes.
     /// The memory budget is 1 MiB.
     async fn read_frames(frames: &[&'static str], len: Option<&str>, limit: usize) -> Result<Bytes, Kind> {
-        let headers = len.map(with_content_length).unwrap_or_default();
+        let headers = len.map_or_default(with_content_length);
         let limit = SizeLimit { bytes: limit, setting: Some("x") };
         let mut reservation = budget(1 << 20).empty_reservation();
         let body = Body::from_stream(frame_stream(frames));

@@ -274,7 +274,7 @@ fn rejects_invalid_users_file() {
         ("groups: [&g {name: g, permissions: [operate]}, *g]".to_owned(), "duplicate group name g"),
         (format!("users: [{{name: a, sha256: {token}, permissions: [operate]}}]"), "must have a password"),
     ] {
-        let error = Users::parse(&yaml).err().map(|error| error.to_string()).unwrap_or_default();
+        let error = Users::parse(&yaml).err().map_or_default(|error| error.to_string());
         assert!(error.contains(fragment), "{yaml}: {error}");
     }
     assert!(hash_token("short").unwrap_err().to_string().contains("32"));

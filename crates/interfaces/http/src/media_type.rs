@@ -20,7 +20,7 @@ const INVALID_PARAMETER: &str = "invalid media parameter";
 /// # Errors
 /// Fails if `Content-Type` is missing or malformed, with the same messages as Go's `mime` package.
 pub fn media_type(headers: &HeaderMap) -> Result<String, Error> {
-    let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let value = headers.get(header::CONTENT_TYPE).map_or_default(HeaderValue::as_bytes);
     parse_media_type(&String::from_utf8_lossy(value)).map_err(|e| Error::invalid(format!("mime: {e}")))
 }
 

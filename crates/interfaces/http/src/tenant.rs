@@ -37,7 +37,7 @@ pub fn query_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Er
 
 /// Returns the tenant name for logs and spans, or an empty string if it is missing or malformed.
 pub fn tenant_name(headers: &HeaderMap, config: &Config) -> String {
-    request_tenant(headers, config).map(|tenant| tenant.to_string()).unwrap_or_default()
+    request_tenant(headers, config).map_or_default(|tenant| tenant.to_string())
 }
 
 fn required_header(headers: &HeaderMap) -> Result<&str, Error> {

@@ -158,7 +158,7 @@ fn describe_job(args: &Args, from: &FromFlags, session: &Session) -> [String; 4]
         format!("{} to {}", identify(&from.address), identify(&target)),
         format!("tenants {:?} {:?}", args.source.from_tenant, args.connection.tenant),
         format!("{:?} {:?} {:?}", from.start_time, args.since.map(nanos), args.to),
-        args.selector.as_ref().map(Selector::to_string).unwrap_or_default(),
+        args.selector.as_ref().map_or_default(Selector::to_string),
     ]
 }
 

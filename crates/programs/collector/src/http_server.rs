@@ -200,7 +200,7 @@ async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: Heade
         let mut json_targets = vec![];
         for (hash, discovered) in &snapshot.discovered {
             let target = snapshot.targets.iter().find(|target| target.hash == *hash);
-            let labels = target.map(|target| target.labels.clone()).unwrap_or_default();
+            let labels = target.map_or_default(|target| target.labels.clone());
             *body += &render_row(&[render_labels(discovered), render_labels(&labels)]);
             json_targets.push(json!({"discovered": discovered, "labels": labels}));
         }

@@ -104,8 +104,7 @@ pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result
     );
 
     let prefers_thanos = switch.as_ref().is_none_or(is_true);
-    let chosen =
-        active.as_ref().map(|active| take_chosen(&mut stores, active, prefers_thanos)).unwrap_or_default();
+    let chosen = active.as_ref().map_or_default(|active| take_chosen(&mut stores, active, prefers_thanos));
     let winner = chosen.first().map_or_else(|| selector.to_owned(), |store| store.path.clone());
     move_prefix(tree, chosen.first().is_some_and(Store::is_thanos_style), &winner, precedence);
 

@@ -54,7 +54,7 @@ pub fn is_all(target: &str) -> bool {
 
 /// Returns the roles of `target`, or none if it is invalid. Startup reports that error.
 pub fn roles(target: &str) -> Vec<Role> {
-    Targets::parse(target).map(|targets| targets.roles()).unwrap_or_default()
+    Targets::parse(target).map_or_default(|targets| targets.roles())
 }
 
 /// The roles of a process.

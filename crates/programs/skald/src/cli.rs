@@ -204,7 +204,7 @@ fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> V
     // The first argument is the name of the program.
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
 
-    let first = arguments.peek().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
+    let first = arguments.peek().map_or_default(|first| first.to_string_lossy().into_owned());
     if skald_cli::Command::has_subcommand(&first) || first == "collect" || first == "view" {
         // Pass these through unchanged: Loki's server has no such commands, a query may start with a dash,
         // and the collector parses its own flags.
@@ -242,7 +242,7 @@ fn normalize_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         let sets_config_key = is_flag(name) && !NATIVE_FLAGS.contains(&name);
         if !sets_config_key {
             let dashes = if name.len() < 2 { "-" } else { "--" };
-            let value = value.map(|value| format!("={value}")).unwrap_or_default();
+            let value = value.map_or_default(|value| format!("={value}"));
             out.push(format!("{dashes}{name}{value}").into());
             continue;
         }

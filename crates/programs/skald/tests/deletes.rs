@@ -45,7 +45,7 @@ fn apps(server: &Server) -> (Vec<String>, Vec<String>) {
     let (_, body) = server.get("/loki/api/v1/label/app/values?since=5h");
     let response: Value = serde_json::from_str(&body).unwrap();
     let as_string = |v: &Value| v.as_str().unwrap().to_owned();
-    let labels = response["data"].as_array().map(|a| a.iter().map(as_string).collect()).unwrap_or_default();
+    let labels = response["data"].as_array().map_or_default(|a| a.iter().map(as_string).collect());
     let (_, body) = server.get("/loki/api/v1/series?since=5h");
     let response: Value = serde_json::from_str(&body).unwrap();
     let mut series: Vec<_> =

@@ -239,7 +239,7 @@ fn check_completion(grafana: &Grafana) {
         let params = [("query", selector.as_str()), ("limit", "1000")];
         for field in grafana.explore_request("detected_fields", &params, &[])["fields"].as_array().unwrap() {
             let label = field["label"].as_str().unwrap();
-            let parser = field["parsers"][0].as_str().map(|parser| format!("| {parser}")).unwrap_or_default();
+            let parser = field["parsers"][0].as_str().map_or_default(|parser| format!("| {parser}"));
             let values = grafana.explore_request(&format!("detected_field/{label}/values"), &params, &[]);
             finds_lines(&format!("{selector} {parser} | {label}=`{}`", texts(&values["values"])[0]));
         }

@@ -33,8 +33,7 @@ pub(crate) async fn tick(core: Arc<Core>) {
     let max_wal_bytes = core.config.wal.size_target_bytes;
     // If the WAL is too large, these tenants are flushed early, because their unflushed records keep its
     // oldest files from being deleted.
-    let pinning_tenants =
-        core.wal.get().map(|wal| wal.tenants_pinning_excess(max_wal_bytes)).unwrap_or_default();
+    let pinning_tenants = core.wal.get().map_or_default(|wal| wal.tenants_pinning_excess(max_wal_bytes));
 
     let mut streams = 0;
     let mut stalled_bytes = 0;

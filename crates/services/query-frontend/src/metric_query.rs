@@ -129,9 +129,7 @@ pub(crate) async fn summarize(
     reservation.resize(2 * reservation.bytes()).await?;
     let encoded = frontend
         .pool
-        .run_for(&query.tenant, move |_| {
-            Ok(partials.first().map(PartialAggregate::encode).unwrap_or_default())
-        })
+        .run_for(&query.tenant, move |_| Ok(partials.first().map_or_default(PartialAggregate::encode)))
         .await?;
 
     let response = SummaryResponse {
@@ -476,7 +474,7 @@ impl Attempt<'_> {
         }
 
         // All selectors have the same label policy, which a task should carry only once.
-        let policy = all.first().map(|selector| selector.policy.clone()).unwrap_or_default();
+        let policy = all.first().map_or_default(|selector| selector.policy.clone());
         policy.apply(&self.task.tenant, all)
     }
 

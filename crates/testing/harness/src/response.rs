@@ -23,7 +23,7 @@ pub fn entries(response: &Value) -> Result<Vec<(&Value, Entry)>> {
 fn parse_entry(value: &Value) -> Result<Entry> {
     let timestamp = expect_str(&value[0])?.parse().context("invalid timestamp")?;
     let line = expect_str(&value[1])?.to_owned();
-    let metadata = value[2]["structuredMetadata"].as_object().map(sorted_pairs).unwrap_or_default();
+    let metadata = value[2]["structuredMetadata"].as_object().map_or_default(sorted_pairs);
     Ok(Entry { timestamp, line, metadata })
 }
 

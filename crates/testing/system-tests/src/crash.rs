@@ -296,7 +296,7 @@ fn ensure_no_violations(violations: &[String]) -> Result<()> {
 
 /// Uses small segments and short intervals, so that flushes, checkpoints, compaction, indexing and vacuum all run often.
 fn config(store: Option<&Seaweed>) -> String {
-    let storage = store.map(Seaweed::config).unwrap_or_default();
+    let storage = store.map_or_default(Seaweed::config);
     format!(
         "\
 auth_enabled: false

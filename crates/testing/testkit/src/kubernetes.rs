@@ -287,7 +287,7 @@ struct Collection {
 impl Collection {
     fn new(path: &str, parameters: &BTreeMap<String, String>) -> Self {
         let (start, plural) = path.rsplit_once('/').unwrap_or((path, ""));
-        let fields = parameters.get("fieldSelector").map(String::as_str).unwrap_or_default();
+        let fields = parameters.get("fieldSelector").map_or_default(String::as_str);
         let terms = fields.split(',').filter_map(|term| term.split_once('='));
         Self {
             start: start.into(),

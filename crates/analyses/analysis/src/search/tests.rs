@@ -424,8 +424,8 @@ impl Model {
 impl ModelEntry {
     fn is_found_by(&self, text: &str) -> bool {
         let [status, rank, took] = self.values.map(|value| value.map(|value| value.to_string()));
-        let line = self.words.join(" ").to_ascii_uppercase()
-            + &status.map(|v| format!(" status={v}")).unwrap_or_default();
+        let line =
+            self.words.join(" ").to_ascii_uppercase() + &status.map_or_default(|v| format!(" status={v}"));
         let stream = Labels::from_pairs(rank.as_deref().map(|value| ("rank", value)));
         let metadata = Labels::from_pairs(took.as_deref().map(|value| ("took", value)));
         finds_entry(text, &line, &stream, metadata.as_ref())

@@ -74,7 +74,7 @@ impl Placement {
         placement.nodes.extend(placement.by_rank.values().cloned());
 
         // A job can print any name, so only its scheduler decides where it ran.
-        let allocated = evidence.job.as_ref().map(Job::nodes).unwrap_or_default();
+        let allocated = evidence.job.as_ref().map_or_default(Job::nodes);
         placement
             .retain(|node| if allocated.is_empty() { node != "localhost" } else { allocated.contains(node) });
 
@@ -107,7 +107,7 @@ impl Placement {
 
     /// Sets the nodes of `diagnosis`, and the hosts of its workers.
     pub(crate) fn locate(mut self, evidence: &Evidence, diagnosis: &mut Diagnosis) {
-        let mut allocated = evidence.job.as_ref().map(Job::nodes).unwrap_or_default();
+        let mut allocated = evidence.job.as_ref().map_or_default(Job::nodes);
         // The label of a file on a shared file system names the host of the collector, so labels count last.
         let has_pods = evidence.nodes.iter().any(|(host, node)| host != node);
         let uses_labels = has_pods || (allocated.is_empty() && self.nodes.is_empty());

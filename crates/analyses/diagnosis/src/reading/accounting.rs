@@ -111,8 +111,7 @@ impl Table {
         let job = id.split('.').next().unwrap_or(id);
         if job == id {
             let report = StateReport { id: job.to_owned(), ..self.details(&fields, state) };
-            let earlier =
-                self.jobs.remove(job).map(|known| known.attempts_before(&report)).unwrap_or_default();
+            let earlier = self.jobs.remove(job).map_or_default(|known| known.attempts_before(&report));
             let report = StateReport { attempt: earlier.len() as u32, ..report };
             self.jobs.insert(job.to_owned(), Observation { time, report, earlier });
         } else if state.reason == OUT_OF_MEMORY

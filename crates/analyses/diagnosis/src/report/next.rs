@@ -44,7 +44,7 @@ impl Diagnosis {
         }
 
         let known = look_up(cause, site);
-        let mut advice = known.map(|known| known.advice.clone()).unwrap_or_default();
+        let mut advice = known.map_or_default(|known| known.advice.clone());
         // A bug in the handling of a passing fault shows only with that fault.
         let exceptions = Record::read(&cause.text, LabelsRef::EMPTY).exceptions;
         let mut chain = exceptions
@@ -54,7 +54,7 @@ impl Diagnosis {
             chain.any(|known| matches!(known.verdict, RetryVerdict::Retry | RetryVerdict::RetryElsewhere));
         let is_certain = (cause.confidence == Confidence::High && !has_passing_root)
             || site.find_cause(&cause.message).is_some();
-        let verdict = match known.map(|known| known.verdict).unwrap_or_default() {
+        let verdict = match known.map_or_default(|known| known.verdict) {
             RetryVerdict::Unknown
                 if self.kernel_fault.is_some() && self.category == Some(Category::Hardware) =>
             {
@@ -74,7 +74,7 @@ impl Diagnosis {
         NextStep {
             verdict: Some(verdict),
             advice,
-            link: known.map(|known| known.link.clone()).unwrap_or_default(),
+            link: known.map_or_default(|known| known.link.clone()),
             seen: None,
         }
     }

@@ -119,7 +119,7 @@ fn describe(Counter { unit, position, total }: Counter) -> String {
         Unit::Step => "step ",
         Unit::Epoch => "epoch ",
     };
-    format!("{name}{position}{}", total.map(|total| format!("/{total}")).unwrap_or_default())
+    format!("{name}{position}{}", total.map_or_default(|total| format!("/{total}")))
 }
 
 #[cfg(test)]

@@ -202,9 +202,9 @@ impl Diagnosis {
             platform: job
                 .filter(|job| self.reported.is_some() || job.latest().state == State::Ended)
                 .map(Platform::new),
-            pod: self.reported.and(blamed).map(|run| run.part.clone()).unwrap_or_default(),
-            cause: cause.map(|cause| self.describe_cause(lead, cause)).unwrap_or_default(),
-            signature: cause.filter(|cause| !cause.recovered).map(Finding::signature).unwrap_or_default(),
+            pod: self.reported.and(blamed).map_or_default(|run| run.part.clone()),
+            cause: cause.map_or_default(|cause| self.describe_cause(lead, cause)),
+            signature: cause.filter(|cause| !cause.recovered).map_or_default(Finding::signature),
             confidence: cause.filter(|cause| !cause.recovered).map(|cause| cause.confidence),
             node: self.node.clone(),
             nodes: self.nodes.clone(),

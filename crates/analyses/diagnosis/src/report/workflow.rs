@@ -207,7 +207,7 @@ impl Workflow {
         }
 
         let task = if diagnosis.findings.is_empty() { None } else { focus };
-        diagnosis.task = task.map(|task| task.latest.report.part.clone()).unwrap_or_default();
+        diagnosis.task = task.map_or_default(|task| task.latest.report.part.clone());
         diagnosis.other_tasks = self.other_failed_tasks(&diagnosis.task, diagnosis.status);
         diagnosis.tasks = self.to_tasks();
         diagnosis.restarts = 0;

@@ -54,7 +54,7 @@ fn explains_jobs_whatever_the_order_of_their_files() {
         let (name, expected) = header.split_once('\n').unwrap();
         for _ in ["forward", "backward"] {
             let run = diagnose(&files);
-            let category = run.category.map(|category| format!(" {category}")).unwrap_or_default();
+            let category = run.category.map_or_default(|category| format!(" {category}"));
             let answer = format!("{}{category}: {}", run.status, run.cause);
             if !answer.starts_with(expected) {
                 wrong.push(format!("{name}: {answer}"));

@@ -46,7 +46,7 @@ impl Log {
 
 #[track_caller]
 fn assert_run(run: &Run, expected: &str) {
-    let category = run.category.map(|category| format!(" {category}")).unwrap_or_default();
+    let category = run.category.map_or_default(|category| format!(" {category}"));
     let answer = format!("{}{category}: {}", run.status, run.cause);
     assert!(answer.starts_with(expected), "{answer}");
 }

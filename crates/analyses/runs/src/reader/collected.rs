@@ -392,7 +392,7 @@ fn line_bytes(line: &Line) -> usize {
 }
 
 fn rank_value(rank: Option<u32>) -> String {
-    rank.map(|rank| rank.to_string()).unwrap_or_default()
+    rank.map_or_default(|rank| rank.to_string())
 }
 
 /// Returns the rank in the line of an entry that has none as a label.

@@ -414,7 +414,7 @@ mod tests {
             (r#"<13>{"a": 1}"#, r#"||||{"a": 1}"#),
         ] {
             let Message { header, text } = parse(message).unwrap();
-            let time = header.timestamp.map(rfc3339::format_seconds).unwrap_or_default();
+            let time = header.timestamp.map_or_default(rfc3339::format_seconds);
             assert_eq!(
                 format!("{time}|{}|{}|{}|{text}", header.hostname, header.app_name, header.proc_id),
                 expected

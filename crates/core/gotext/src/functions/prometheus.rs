@@ -157,7 +157,7 @@ fn to_time<'a>(seconds: f64) -> FunctionResult<'a> {
 fn strip_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => {
-            name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name)
+            name.strip_circumfix('[', ']').unwrap_or(name)
         }
         _ => host,
     }

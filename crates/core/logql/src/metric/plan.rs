@@ -232,7 +232,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<Outer<'_>>) -> RangeLeaf {
     let keeps_errors = by_labels.is_some_and(|labels| labels.iter().any(|label| label == ERROR));
 
     let mut names: Vec<&str> = grouping.iter().flat_map(|g| &g.labels).map(String::as_str).collect();
-    let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
+    let unwrapped = range.unwrap.as_ref().map_or_default(unwrap_labels);
     names.extend(unwrapped.iter().map(String::as_str));
     // Without `by`, every label is part of the series, so all are required (`None`).
     let required: RequiredLabels = by_labels.map(|labels| [labels, &unwrapped].concat());

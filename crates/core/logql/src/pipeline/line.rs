@@ -154,7 +154,7 @@ pub(super) fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
         required.iter().map(|clause| clause.iter().map(|literal| Needle::new(literal)).collect()).collect();
     let folded =
         folded.into_iter().map(|clause| clause.into_iter().map(Vec::into_boxed_slice).collect()).collect();
-    let tokens = hir.as_ref().map(required_tokens).unwrap_or_default();
+    let tokens = hir.as_ref().map_or_default(required_tokens);
     let regex = LineRegex { regex, required, folded, tokens };
     vec![if negated { LineFilter::NotMatches(regex) } else { LineFilter::Matches(regex) }]
 }

@@ -44,7 +44,7 @@ pub fn canonical(expr: &Expr) -> String {
 
 /// Returns the prefix that encodes the query's label policy, which is the same in all of its selectors.
 fn policy_prefix(expr: &Expr) -> String {
-    expr.selectors().first().map(|selector| selector.policy.prefix()).unwrap_or_default()
+    expr.selectors().first().map_or_default(|selector| selector.policy.prefix())
 }
 
 impl fmt::Display for Stage {
@@ -206,7 +206,7 @@ impl Printer {
             MetricExpr::Vector(vector) => {
                 let name = vector.function.name;
                 let grouping = print_grouping(vector.grouping.as_ref(), ",");
-                let parameter = vector.parameter.map(|k| format!("{k},")).unwrap_or_default();
+                let parameter = vector.parameter.map_or_default(|k| format!("{k},"));
                 format!("{name}{grouping}({parameter}{})", self.print_metric(&vector.inner))
             }
             MetricExpr::Binary(binary) => {

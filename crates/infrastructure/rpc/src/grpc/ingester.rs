@@ -165,7 +165,7 @@ impl Ingester for IngesterClient {
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
-        let tenant = tenant.map(|t| t.as_str().to_owned()).unwrap_or_default();
+        let tenant = tenant.map_or_default(|t| t.as_str().to_owned());
         let message = request_with_deadline(proto::FlushRequest { tenant }, FLUSH_TIMEOUT);
         self.connection.call("flush", FLUSH_TIMEOUT, self.client().flush(message)).await?;
         Ok(())

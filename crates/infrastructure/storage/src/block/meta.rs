@@ -338,7 +338,7 @@ impl BlockMeta {
     /// Returns the byte ranges of a row group's metadata slots. Returns nothing if the column directory is
     /// corrupt; decoding the rows then reports the error.
     pub(crate) fn slot_ranges(&self, group: usize) -> impl Iterator<Item = Range<u64>> {
-        let slots = self.row_group_columns(group).map(RowGroupColumns::slots).unwrap_or_default();
+        let slots = self.row_group_columns(group).map_or_default(RowGroupColumns::slots);
         slots.iter().map(|slot| slot.range.clone())
     }
 

@@ -208,7 +208,7 @@ impl Catalog {
             return self.view(tenant).await;
         }
         let table = self.table(tenant);
-        let quiet_time = self.announced_at.lock().map(|at| at.elapsed()).unwrap_or_default();
+        let quiet_time = self.announced_at.lock().map_or_default(|at| at.elapsed());
         let time_alone = self.shared_until.lock().map_or(Duration::MAX, |at| at.elapsed());
         match table.validated_within(STANDALONE_MAX_STALENESS.max(quiet_time).min(time_alone)) {
             Some(state) => Ok(table.view(state)),

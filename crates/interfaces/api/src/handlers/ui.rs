@@ -113,7 +113,7 @@ pub(crate) async fn run(_: UiState, request: RequestContext) -> HandlerResult {
     let uri = &request.parts.uri;
     // A relative address also works behind a proxy that strips a prefix.
     let root = "../".repeat(uri.path().matches('/').count() - 1);
-    let given = uri.query().map(|query| format!("{query}&")).unwrap_or_default();
+    let given = uri.query().map_or_default(|query| format!("{query}&"));
     // The web UI expects `KEY=ID`, in which the key may be empty.
     redirect(&format!("{root}?{given}tab=runs&run=={}&from=now-30d&to=now", encode(request.path_param("id"))))
 }

@@ -323,8 +323,7 @@ impl RejectionLog {
                 (None, Some(setting)) => format!("{} ({setting})", reason.replace('_', " ")),
                 (None, None) => example[..example.floor_char_boundary(MAX_CAUSE_BYTES)].replace('\n', " "),
             };
-            let count =
-                lines.map(|lines| format!("lines so far, with retries: {lines}; ")).unwrap_or_default();
+            let count = lines.map_or_default(|lines| format!("lines so far, with retries: {lines}; "));
             let detail = format!("{cause}; {count}last sender: {sender}");
             conditions.push(Condition::for_tenant(*fault, tenant.as_str(), detail, *streak_start));
         }

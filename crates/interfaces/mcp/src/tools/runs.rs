@@ -117,7 +117,7 @@ impl Runs {
         }
         let Some(text) = &self.contains else { return true };
 
-        let category = run.category.map(|category| category.to_string()).unwrap_or_default();
+        let category = run.category.map_or_default(|category| category.to_string());
         let outcome = format!("{category} {}", run.cause).to_lowercase().replace('_', " ");
         is_named(run, text) || outcome.contains(&text.to_lowercase().replace('_', " "))
     }
@@ -172,7 +172,7 @@ pub(super) fn row(run: &Run) -> String {
 fn group_row(group: &Group) -> String {
     let name = if group.name.is_empty() { "unknown".to_owned() } else { quote(&group.name) };
     let suspicion = group.suspicion.as_ref().filter(|suspicion| suspicion.is_suspect);
-    let verdict = suspicion.map(|suspicion| format!(". SUSPECT: {suspicion}")).unwrap_or_default();
+    let verdict = suspicion.map_or_default(|suspicion| format!(". SUSPECT: {suspicion}"));
     format!("{name}: {}{verdict}", sums(&group.totals))
 }
 

@@ -91,7 +91,7 @@ pub(super) fn summary(out: &mut impl Write, summary: &RunSummary) -> io::Result<
             hours(totals.gpu_hours),
             hours(totals.lost_gpu_hours),
             hours(totals.hung_gpu_hours),
-            suspicion.map(|suspicion| format!("suspect: {suspicion}")).unwrap_or_default(),
+            suspicion.map_or_default(|suspicion| format!("suspect: {suspicion}")),
         ]
     });
 
@@ -126,7 +126,7 @@ pub(super) fn summary_totals(totals: &Totals) -> String {
 
 pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) -> io::Result<()> {
     let run = &report.run;
-    let category = run.category.map(|category| format!(" ({category})")).unwrap_or_default();
+    let category = run.category.map_or_default(|category| format!(" ({category})"));
     let node = if run.node.is_empty() { String::new() } else { format!(" on {}", printable(&run.node)) };
     let task = if run.task.is_empty() { String::new() } else { format!(" in task {}", printable(&run.task)) };
     writeln!(out, "{}: {}{category}{task}{node}", printable(&run.id), run.status)?;

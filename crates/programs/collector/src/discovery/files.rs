@@ -101,7 +101,7 @@ impl FileDiscoverer {
             }
             Err(error) => {
                 tracing::error!(file = name, %error, "invalid target file, keeping its previous targets");
-                previous.map(|cached| cached.groups.clone()).unwrap_or_default()
+                previous.map_or_default(|cached| cached.groups.clone())
             }
         };
         Some(CachedFile { name, content, groups })

@@ -59,7 +59,7 @@ impl<'a> RotatedName<'a> {
 
         let (stem, extension) = base.split_at(base.rfind('.').unwrap_or(base.len()));
         let appended = name.strip_prefix(base);
-        let inserted = appended.or_else(|| name.strip_prefix(stem)?.strip_suffix(extension))?;
+        let inserted = appended.or_else(|| name.strip_circumfix(stem, extension))?;
         let marker = inserted.strip_prefix(['.', '-', '_'])?;
         if !is_marker(marker) {
             return None;

@@ -74,7 +74,7 @@ impl Watcher {
     }
 
     fn observe(&self) -> Usage {
-        let members = self.cluster.as_ref().map(|cluster| cluster.live_members()).unwrap_or_default();
+        let members = self.cluster.as_ref().map_or_default(|cluster| cluster.live_members());
         let usage = Usage::new(&members);
 
         let knows_members = self.cluster.is_none() || self.started.elapsed() >= DISCOVERY_TIME;

@@ -104,12 +104,12 @@ impl Node for ProcessStatus {
     }
 
     fn tenant_limits(&self, tenant: &TenantId) -> String {
-        self.limits.get().map(|limits| limits.limits_to_yaml(tenant)).unwrap_or_default()
+        self.limits.get().map_or_default(|limits| limits.limits_to_yaml(tenant))
     }
 
     fn runtime_config(&self, diff_only: bool) -> String {
         let view = if diff_only { LimitsView::Diff } else { LimitsView::All };
-        self.limits.get().map(|limits| limits.to_yaml(view)).unwrap_or_default()
+        self.limits.get().map_or_default(|limits| limits.to_yaml(view))
     }
 
     fn log_level(&self) -> String {

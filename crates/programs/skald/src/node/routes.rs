@@ -132,7 +132,7 @@ fn nest_under_prefix(router: Router, prefix: &str) -> Router {
     // `nest` serves the start page only without a trailing slash.
     let start_page = prefix.to_owned();
     let redirect = get(move |RawQuery(query): RawQuery| {
-        let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+        let query = query.map_or_default(|query| format!("?{query}"));
         std::future::ready(Redirect::temporary(&format!("{start_page}{query}")))
     });
     super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)

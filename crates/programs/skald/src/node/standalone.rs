@@ -86,7 +86,7 @@ impl Members for StandaloneMembers {
             is_alive: true,
             is_local: true,
             http: self.http.to_string(),
-            tokens: ring_member.map(|member| member.tokens.clone()).unwrap_or_default(),
+            tokens: ring_member.map_or_default(|member| member.tokens.clone()),
             ownership: view.ring().ownership().first().copied().unwrap_or_default(),
             last_heartbeat: self.clock.now(),
             ..MemberStatus::default()

@@ -82,7 +82,7 @@ fn grpc_accepts_only_callers_with_a_key() {
     let address = server.wait_for_log("protocol=grpc").split("address=").nth(1).unwrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (key, is_accepted) in [(None, false), (Some(other), false), (Some(old), true), (Some(new), true)] {
-        let tokens = key.map(|key| PeerTokens::load(&key_file("client", key)).unwrap()).unwrap_or_default();
+        let tokens = key.map_or_default(|key| PeerTokens::load(&key_file("client", key)).unwrap());
         let result = runtime.block_on(async {
             let connection =
                 Connection::new(&address, &ClientConfig::default(), MessageLimits::default(), None).unwrap();

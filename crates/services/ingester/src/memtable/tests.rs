@@ -230,7 +230,7 @@ fn check_against_naive(pushes: &[Vec<(i64, String, String)>]) -> std::result::Re
         let last = copies.map(|(push, _)| second(push)).max();
         prop_assert_eq!(Some(s.batches().received_second(row, Lsn::MAX)), last);
     }
-    let got = s.streams().first().map(|stream| dump(&s, stream)).unwrap_or_default();
+    let got = s.streams().first().map_or_default(|stream| dump(&s, stream));
     prop_assert_eq!(&got, &expected);
     prop_assert_eq!(s.entries(), expected.len() as u64);
     let bytes: usize = expected.iter().map(|e| e.1.len()).sum();

@@ -165,7 +165,7 @@ pub(super) fn push_list(memtable: &Memtable, selection: &[StreamSelection]) -> P
 
     PushList::new(selection.iter().map(|selected| {
         let id = memtable.streams()[selected.stream as usize].id;
-        let batches = by_stream.get(&id).map(Vec::as_slice).unwrap_or_default();
+        let batches = by_stream.get(&id).map_or_default(Vec::as_slice);
         (id, selected_pushes(memtable, id, batches, selected))
     }))
 }

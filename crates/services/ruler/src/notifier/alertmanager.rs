@@ -246,7 +246,7 @@ impl Alertmanager {
         self.dropped.inc_by((before - queue.len()) as u64);
 
         let next = queue.keys().nth(MAX_BATCH_SIZE).cloned();
-        let rest = next.map(|first| queue.split_off(&first)).unwrap_or_default();
+        let rest = next.map_or_default(|first| queue.split_off(&first));
         let batch = std::mem::replace(&mut *queue, rest);
         self.queue_length.set(queue.len() as i64);
         batch

@@ -133,7 +133,7 @@ mod tests {
         let mut rule = Rule { alert: "A".into(), expr: EXPR.into(), ..Rule::default() };
         modify(&mut rule);
         let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
-        assert_eq!(validate_groups(&[group]).err().map(|e| e.to_string()).unwrap_or_default(), expected);
+        assert_eq!(validate_groups(&[group]).err().map_or_default(|e| e.to_string()), expected);
     }
 
     fn pairs(name: &str, value: &str) -> super::super::Pairs {

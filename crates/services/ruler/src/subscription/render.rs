@@ -301,7 +301,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
     let is_restart = event.kind == EventKind::Interrupted;
     notification.annotate("summary", summarize_run(event, reference));
 
-    let category = run.category.map(|category| category.to_string()).unwrap_or_default();
+    let category = run.category.map_or_default(|category| category.to_string());
     let duration = run
         .facts
         .duration_seconds
@@ -345,7 +345,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("run", &run.id),
         ("run_key", &locator.key.run),
         ("status", &status),
-        ("verdict", &run.next.verdict.map(|verdict| verdict.to_string()).unwrap_or_default()),
+        ("verdict", &run.next.verdict.map_or_default(|verdict| verdict.to_string())),
         ("owner", &run.usage.owner),
         ("category", &category),
         ("schedule", run.schedule().unwrap_or_default()),

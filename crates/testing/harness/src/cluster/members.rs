@@ -149,7 +149,7 @@ impl Members {
 
             let mut setup = Setup::new(spec.binary, &spec.directory.join(name), &config)?;
             setup.host = addresses.host;
-            setup.launcher = network.as_ref().map(|n| n.launcher(index)).unwrap_or_default();
+            setup.launcher = network.as_ref().map_or_default(|n| n.launcher(index));
 
             let has_small_disk = spec.small_disks && *target == "ingester";
             let disk = if has_small_disk { Some(SmallDisk::mount(&setup.data_dir())?) } else { None };

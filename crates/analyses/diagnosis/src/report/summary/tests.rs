@@ -12,7 +12,7 @@ fn run(owner: &str, program: &str, nodes: &[&str], category: Option<Category>) -
     Run {
         status: if category.is_some() { Status::Failed } else { Status::Succeeded },
         category,
-        signature: category.map(|category| category.to_string()).unwrap_or_default(),
+        signature: category.map_or_default(|category| category.to_string()),
         nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
         usage: Usage { owner: owner.to_owned(), job_name: program.to_owned(), ..Usage::default() },
         ..Run::default()

@@ -239,7 +239,7 @@ fn new_id(now: Timestamp) -> String {
 /// Returns the file name of the script, or else of the program. The other arguments may be secret.
 fn name(command: &[OsString]) -> String {
     let mut paths = command.iter().map(Path::new);
-    paths.clone().find(|path| is_script(path)).or(paths.next()).map(file_name).unwrap_or_default()
+    paths.clone().find(|path| is_script(path)).or(paths.next()).map_or_default(file_name)
 }
 
 fn is_script(path: &Path) -> bool {

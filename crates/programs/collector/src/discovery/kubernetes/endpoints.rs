@@ -110,7 +110,7 @@ fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
         ("terminating", conditions.terminating),
     ];
     for (name, condition) in conditions {
-        let value = condition.map(|condition| condition.to_string()).unwrap_or_default();
+        let value = condition.map_or_default(|condition| condition.to_string());
         meta.set(&format!("endpoint_conditions_{name}"), &value);
     }
 

@@ -128,7 +128,7 @@ impl Jobs {
             if !report.state.is_final() {
                 let ending = endings.get(&id);
                 report.state = ending.map_or(State::Ended, |ending| ending.state);
-                report.reason = ending.map(|ending| ending.reason.clone()).unwrap_or_default();
+                report.reason = ending.map_or_default(|ending| ending.reason.clone());
                 report.exit_code = ending.and_then(|ending| ending.exit_code);
                 report.needs_action = false;
                 report

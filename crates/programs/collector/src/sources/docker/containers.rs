@@ -118,7 +118,7 @@ pub(super) fn container_labels(
     let mut labels = TargetLabels::new();
     let mut meta = MetaLabels::new(&mut labels, "__meta_docker_");
     meta.set("container_id", &container.id);
-    meta.set("container_name", container.names.first().map(String::as_str).unwrap_or_default());
+    meta.set("container_name", container.names.first().map_or_default(String::as_str));
     meta.set("container_network_mode", &container.host_config.network_mode);
     meta.set_all("container_label", &container.labels);
 

@@ -273,7 +273,7 @@ fn job_report(job: &Job, now: Timestamp) -> StateReport {
         id: metadata.uid.clone(),
         platform: PLATFORM.to_owned(),
         name: metadata.name.clone(),
-        schedule: cron_job.map(|owner| owner.name.clone()).unwrap_or_default(),
+        schedule: cron_job.map_or_default(|owner| owner.name.clone()),
         owner: pods::owner(metadata).or_else(|| pods::owner(&spec.template.metadata)).unwrap_or_default(),
         account: metadata.namespace.clone(),
         ..StateReport::default()

@@ -204,8 +204,8 @@ impl Change<'_> {
             (_, None) => '-',
             _ => '~',
         };
-        let before = self.before.map(to_yaml).unwrap_or_default();
-        let after = self.after.map(to_yaml).unwrap_or_default();
+        let before = self.before.map_or_default(to_yaml);
+        let after = self.after.map_or_default(to_yaml);
         format!("{sign} {}/{}\n{}", self.id.namespace, self.id.name, diff_lines(&before, &after))
     }
 

@@ -80,7 +80,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     }
     let corrupt_rules = crate::backup::check_rules(&config, &catalog, args.tenant.as_slice()).await?;
 
-    let for_tenant = args.tenant.as_ref().map(|tenant| format!(" for tenant {tenant}")).unwrap_or_default();
+    let for_tenant = args.tenant.as_ref().map_or_default(|tenant| format!(" for tenant {tenant}"));
     ensure!(tables > 0, "no table found{for_tenant} in {}", config.common.storage.location());
     ensure!(errors == 0, "failed to process {errors} of {tables} tables");
 

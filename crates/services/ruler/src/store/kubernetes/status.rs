@@ -14,7 +14,7 @@ const CONDITION_TYPE: &str = "RulesAccepted";
 impl KubernetesRuleWatcher {
     /// Sets the `RulesAccepted` condition in the object's status, unless it is already up to date.
     pub(super) async fn set_condition(&self, kind: &ObjectKind, object: &RuleObject, error: Option<&str>) {
-        let existing = object.status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let existing = object.status["conditions"].as_array().map_or_default(Vec::as_slice);
         let now = format_time(self.clock.now());
         let Some(conditions) = updated_conditions(existing, error, &now) else { return };
 
