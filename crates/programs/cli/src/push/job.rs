@@ -35,6 +35,7 @@ use crate::reporter::Reporter;
 use identity::Identity;
 use judge::Judge;
 use server::{Problem, Server};
+use slurm::Controller;
 use spools::Spools;
 pub(super) use spools::remove_spool_if_sent;
 use transcript::{TERMINATED_CODE, Transcript};
@@ -86,11 +87,13 @@ async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
         Ok(client) => timeout(LIMITS_WAIT, ServerLimits::fetch(client)).await.unwrap_or_default(),
         Err(_) => ServerLimits::default(),
     };
+    let slurm = Controller::new(identity.report.attempt);
     let transcript = Transcript::new(&args.input, limits, identity);
 
     let (sender, worker) = Sender::open(vec![(server.clone(), spools.send_settings(spool.as_ref().ok()))]);
     let producer = sender.producer("", InputKind::Unblockable);
-    let mut follower = Follower { args, server: &server, transcript, batch: Batch::default(), producer };
+    let mut follower =
+        Follower { args, server: &server, transcript, slurm, batch: Batch::default(), producer };
 
     let stop = CancellationToken::new();
     let send = async {
@@ -169,6 +172,7 @@ struct Follower<'a> {
     args: &'a Args,
     server: &'a Server,
     transcript: Transcript,
+    slurm: Controller,
     batch: Batch,
     producer: Producer,
 }
@@ -199,7 +203,7 @@ impl Follower<'_> {
             }
             // The job can die of a signal to all processes before the supervisor has got that signal.
             if matches!(event.message, Message::Terminated | Message::Exit(TERMINATED_CODE))
-                && let Some(state) = slurm::final_state(self.transcript.report.attempt).await
+                && let Some(state) = self.slurm.final_state().await
             {
                 self.transcript.set_slurm_state(state, event.time);
             }

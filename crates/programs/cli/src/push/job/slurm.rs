@@ -13,24 +13,39 @@ const TRIES: usize = 3;
 const MAX_OUTPUT_BYTES: u64 = 1 << 10;
 const FORMAT: &str = "--Format=RestartCnt:|,State:|,Reason:|,PreemptTime";
 
-/// Returns the state, as `sacct` names it, in which the job's attempt is ending. Returns `None` if the job goes on, or if Slurm does not say.
-pub(super) async fn final_state(attempt: u32) -> Option<&'static str> {
-    // The other tasks of a step spare the controller.
-    if env_var("SLURM_PROCID").is_some_and(|task| task != "0") {
-        return None;
-    }
-    let mut command = Command::new("squeue");
-    command.args(["--noheader", "--states=all", FORMAT, "--jobs", &super::identity::slurm_job(&env_var)?]);
+/// Slurm's controller, as one command sees it.
+pub(super) struct Controller {
+    /// The ID of the job, while there is a point in asking about it.
+    job: Option<String>,
+    attempt: u32,
+}
 
-    // At a time limit, Slurm signals all processes of the job twice, which can end `squeue`.
-    for _ in 0..TRIES {
-        match Process::spawn(&mut command).ok()?.output(TIMEOUT, MAX_OUTPUT_BYTES).await {
-            Ok(row) => return parse(&String::from_utf8_lossy(&row), attempt),
-            Err(error) if error.kind() == ErrorKind::TimedOut => break,
-            Err(_) => {}
-        }
+impl Controller {
+    /// `attempt` is the number of requeues before this start of the job.
+    pub(super) fn new(attempt: u32) -> Self {
+        // The other tasks of a step spare the controller.
+        let is_first_task = env_var("SLURM_PROCID").is_none_or(|task| task == "0");
+        Self { job: super::identity::slurm_job(&env_var).filter(|_| is_first_task), attempt }
     }
-    None
+
+    /// Returns the state, as `sacct` names it, in which the job's attempt is ending. Returns `None` if the job goes on, or if Slurm does
+    /// not say. Once Slurm has named a state or has been too slow, it is not asked again.
+    pub(super) async fn final_state(&mut self) -> Option<&'static str> {
+        let mut command = Command::new("squeue");
+        command.args(["--noheader", "--states=all", FORMAT, "--jobs", self.job.as_ref()?]);
+
+        // At a time limit, Slurm signals all processes of the job twice, which can end `squeue`.
+        for _ in 0..TRIES {
+            let state = match Process::spawn(&mut command).ok()?.output(TIMEOUT, MAX_OUTPUT_BYTES).await {
+                Ok(row) => Some(parse(&String::from_utf8_lossy(&row), self.attempt)?),
+                Err(error) if error.kind() == ErrorKind::TimedOut => None,
+                Err(_) => continue,
+            };
+            self.job = None;
+            return state;
+        }
+        None
+    }
 }
 
 /// While the processes of a job end, its state is `COMPLETING`, and only other fields tell what the state will be.

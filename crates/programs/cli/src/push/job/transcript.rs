@@ -21,9 +21,8 @@ pub(super) const TERMINATED_CODE: u8 = 128 + 15;
 
 pub(super) struct Transcript {
     parser: Parser,
-    /// The state in which a signal leaves the run, unless the job fails after `SIGTERM`.
-    state_after_signal: Option<State>,
-    pub(super) report: StateReport,
+    /// The latest report. It has a reason once the job has been told to end.
+    report: StateReport,
     report_labels: Labels,
     report_due: Timestamp,
 }
@@ -68,7 +67,6 @@ impl Transcript {
         }
         let mut transcript = Self {
             parser: Parser::for_job(flags, limits),
-            state_after_signal: None,
             report,
             report_labels: report_labels.build(),
             report_due: identity.start,
@@ -89,12 +87,9 @@ impl Transcript {
                     time,
                 );
             }
-            // Lightning exits with 0 when it runs out of time.
-            Message::Terminated if self.state_after_signal.is_none() => {
-                self.note_signal(State::Ended, TERMINATED, time);
-            }
+            Message::Terminated if self.report.reason.is_empty() => self.set_reason(TERMINATED, time),
             Message::Interrupted if self.report.state == State::Running => {
-                self.state_after_signal = Some(State::Cancelled);
+                self.report.state = State::Cancelled;
             }
             Message::Terminated | Message::Interrupted => {}
             Message::Exit(code) => self.end(code, time),
@@ -119,13 +114,12 @@ impl Transcript {
     pub(super) fn set_slurm_state(&mut self, word: &str, now: Timestamp) {
         if let Some(job) = StateReport::default().with_slurm_state(word) {
             self.report.state = job.state;
-            self.note_signal(job.state, word, now);
+            self.set_reason(word, now);
         }
     }
 
     /// Reports at once, because a command that is slow to end is killed together with its sender.
-    fn note_signal(&mut self, outcome: State, reason: &str, now: Timestamp) {
-        self.state_after_signal = Some(outcome);
+    fn set_reason(&mut self, reason: &str, now: Timestamp) {
         self.report.reason = reason.to_owned();
         self.add_report(Occasion::Change, now);
     }
@@ -135,13 +129,16 @@ impl Transcript {
     }
 
     fn end(&mut self, code: u8, now: Timestamp) {
-        self.report.state = match (self.state_after_signal, code) {
-            (None, 0) => State::Succeeded,
-            (None, INTERRUPTED) => State::Cancelled,
-            (None | Some(State::Ended), 1..) => State::Failed,
-            (Some(state), _) => state,
+        let is_terminated = !self.report.reason.is_empty();
+        self.report.state = match code {
+            _ if self.report.state != State::Running => self.report.state,
+            // Lightning exits with 0 when it runs out of time.
+            0 if is_terminated => State::Ended,
+            0 => State::Succeeded,
+            INTERRUPTED if !is_terminated => State::Cancelled,
+            _ => State::Failed,
         };
-        if code == TERMINATED_CODE && self.report.reason.is_empty() {
+        if code == TERMINATED_CODE && !is_terminated {
             self.report.reason = TERMINATED.to_owned();
         }
         self.report.exit_code = Some(code.into());
@@ -188,7 +185,7 @@ mod tests {
         input: InputFlags,
     }
 
-    fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
+    fn start(labels: &[(&str, &str)], is_nested: bool) -> Transcript {
         let report = StateReport { id: "7".into(), state: State::Running, ..StateReport::default() };
         let labels = Labels::from_pairs(labels.to_vec());
         let identity = Identity {
@@ -201,16 +198,45 @@ mod tests {
             is_nested,
             start: 0,
         };
-        let mut transcript =
-            Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
+        Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity)
+    }
+
+    fn take_reports(transcript: &mut Transcript) -> Vec<StateReport> {
+        let entries = transcript.take_entries();
+        entries.iter().map(|entry| StateReport::parse(entry.line.as_bytes()).unwrap()).collect()
+    }
+
+    fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
+        let mut transcript = start(labels, is_nested);
+        let changes = messages.iter().filter(|message| **message != Message::Interrupted).count();
         for message in messages {
             transcript.add(Event { time: 1, message });
         }
 
-        let entries = transcript.take_entries();
-        let reports = Vec::from_iter(entries.iter().map(|entry| StateReport::parse(entry.line.as_bytes())));
-        assert!(reports.iter().all(Result::is_ok), "it adds no lines but its reports");
-        reports.into_iter().next_back().unwrap().unwrap()
+        let mut reports = take_reports(&mut transcript);
+        assert_eq!(reports.len(), 1 + changes, "it adds no lines but its reports");
+        reports.pop().unwrap()
+    }
+
+    #[test]
+    fn what_slurm_says_is_reported_at_once_and_outlasts_the_exit() {
+        for (word, state) in
+            [("TIMEOUT", State::Failed), ("CANCELLED", State::Cancelled), ("REQUEUED", State::Retrying)]
+        {
+            let mut transcript = start(&[], true);
+            transcript.take_entries();
+            transcript.set_slurm_state(word, 1);
+            transcript.add(Event { time: 1, message: Message::Terminated });
+            let at_signal = take_reports(&mut transcript);
+            assert_eq!(at_signal.len(), 1);
+
+            for message in [Message::Interrupted, Message::Exit(0)] {
+                transcript.add(Event { time: 2, message });
+            }
+            for report in [&at_signal[0], &take_reports(&mut transcript)[0]] {
+                assert_eq!((report.state, &*report.reason), (state, word));
+            }
+        }
     }
 
     #[test]
