@@ -21,6 +21,8 @@ const MAX_NODES: usize = 16_384;
 const MAX_NODE_NAME_BYTES: usize = 64;
 /// For this long after it was observed, a state is taken to hold still.
 const MAX_STATE_AGE: Duration = REPEAT_INTERVAL.saturating_add(Duration::from_mins(1));
+/// A later job of the same run may be other work and no retry, so a failure stands for this long, which is enough for its message.
+const MIN_FAILURE_TIME: Duration = Duration::from_mins(1);
 
 /// One name of a host list, with its ranges.
 static HOST_RANGE: Pattern = Pattern::new(r"(?:[^,\[]|\[[^\]]*\])+");
@@ -446,30 +448,36 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
     replaced.map(|attempt| attempt.report).collect()
 }
 
-/// Removes each command, with all its ranks, that has not succeeded and of which a part has started again since its last report.
-/// The start of a command with another `id`, which is that of a later job, has the same effect. A command that runs is only the twin of the new one, unless its reports have stopped by `now`.
+/// Removes each command, with all its ranks, that has not succeeded and has been retried. `now` is the time of the last report.
+///
+/// A command is retried if one of its parts starts again after its last report, or if the run is submitted again after that, which gives
+/// it another `id`. A command that runs is only the twin of the new one, unless its reports have stopped.
 fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
     let mut starts = BTreeMap::new();
+    let mut submissions = BTreeMap::new();
     let mut ends = BTreeMap::new();
     let mut unfinished = BTreeSet::new();
-    let mut newest = (None, "");
     for Attempt { report, launch, observed, .. } in attempts.iter() {
         let start = launch.or(report.start_second.map(|second| second.saturating_mul(SECOND).min(*observed)));
-        starts.insert(&report.part, start.max(starts.get(&report.part).copied().flatten()));
-        ends.insert(&report.command_id, Some(*observed).max(ends.get(&report.command_id).copied().flatten()));
-        newest = newest.max((start, &report.id));
+        if let Some(start) = start {
+            starts.entry(&report.part).and_modify(|last| *last = start.max(*last)).or_insert(start);
+            submissions.entry(&report.id).and_modify(|first| *first = start.min(*first)).or_insert(start);
+        }
+        ends.entry(&report.command_id).and_modify(|last| *last = *observed.max(last)).or_insert(*observed);
+
         let runs = report.state == State::Running && now.since(*observed) <= MAX_STATE_AGE;
         if is_command(report) && !runs && report.state != State::Succeeded {
             unfinished.insert(&report.command_id);
         }
     }
 
-    let reports = attempts.iter().map(|attempt| &attempt.report);
-    let (newest_start, newest_id) = newest;
-    let repeated = reports.filter(|part| {
-        let restart = if part.id == newest_id { starts[&part.part] } else { newest_start };
-        unfinished.contains(&part.command_id) && restart > ends[&part.command_id]
-    });
+    let last_submission = submissions.into_values().max();
+    let is_retried = |part: &&StateReport| {
+        let end = ends[&part.command_id];
+        let is_submitted_again = last_submission > Some(end) && now.since(end) >= MIN_FAILURE_TIME;
+        unfinished.contains(&part.command_id) && (starts.get(&part.part) > Some(&end) || is_submitted_again)
+    };
+    let repeated = attempts.iter().map(|attempt| &attempt.report).filter(is_retried);
     let repeated = BTreeSet::from_iter(repeated.map(|part| part.command_id.clone()));
     attempts.retain(|attempt| !repeated.contains(&attempt.report.command_id));
 }

@@ -276,15 +276,35 @@ fn a_command_that_still_reports_is_not_replaced_by_its_twin() {
     }
 }
 
+/// Returns the report of `end` for a command of another job of the same run.
+fn in_other_job((time, end): (i64, StateReport)) -> (i64, StateReport) {
+    (time, StateReport { id: "8".into(), ..end })
+}
+
 #[test]
 fn a_later_job_of_the_same_run_replaces_the_failure_of_the_one_before() {
     let mut log = Log::default();
-    log.fail(9.0, "").by("a").line(21.0, "", "loading").by("b");
+    log.fail(9.0, "").by("a").line(81.0, "", "loading").by("b");
     for (exit_code, expected) in [(0, "succeeded"), (3, "failed unknown: exited with code 3")] {
-        let (time, later) = command("b", 0, 20, exit_code);
-        let reports = [command("a", 0, 0, 1), (time, StateReport { id: "8".into(), ..later })];
-        assert_run(&log.reported(&reports, 35), expected);
+        let reports = [command("a", 0, 0, 1), in_other_job(command("b", 0, 80, exit_code))];
+        assert_run(&log.reported(&reports, 95), expected);
     }
+}
+
+#[test]
+fn a_failure_stands_for_a_minute_although_the_next_job_starts_at_once() {
+    let next = launch(&in_other_job(command("b", 0, 11, 0)), 0);
+    for (second, expected) in [(69, State::Failed), (70, State::Running)] {
+        let reports = [command("a", 0, 0, 1), next.clone(), (second * SECOND, next.1.clone())];
+        assert_eq!(Job::new(reports).unwrap().latest().state, expected);
+    }
+}
+
+#[test]
+fn a_job_that_ran_beside_the_failed_one_does_not_replace_it() {
+    let beside = [command("b", 0, 5, 0), command("c", 0, 200, 0)].map(in_other_job);
+    let job = Job::new(beside.into_iter().chain([command("a", 0, 0, 1)])).unwrap();
+    assert_eq!(job.latest().state, State::Failed);
 }
 
 /// Returns the report of `end` with another `state` and `reason`.
