@@ -55,8 +55,6 @@ impl Parse for Declaration {
         let mut fields = Vec::new();
         while !body.is_empty() {
             fields.push(body.call(syn::Field::parse_named)?);
-            body.parse::<Token![=]>()?;
-            body.parse::<Expr>()?;
             body.parse::<Token![,]>()?;
         }
         Ok(Self { attributes, name, fields })
