@@ -235,7 +235,7 @@ pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, Se
         // A missing space, as in `{name:secret}`, makes the secret part of the YAML key. The error must
         // therefore not quote an invalid name.
         let name = HeaderName::try_from(name).map_err(|error| SettingsError(format!("headers: {error}")))?;
-        let mut value = HeaderValue::from_str(value.expose())
+        let mut value = HeaderValue::from_bytes(value.expose().as_bytes())
             .map_err(|error| SettingsError(format!("header {name}: {error}")))?;
         value.set_sensitive(true);
         parsed.append(name, value);

@@ -171,7 +171,7 @@ impl CredentialFlags {
 }
 
 fn header_value(source: &str, text: &str) -> Result<HeaderValue> {
-    HeaderValue::from_str(text).with_context(|| invalid_header_message(source))
+    HeaderValue::from_bytes(text.as_bytes()).with_context(|| invalid_header_message(source))
 }
 
 fn invalid_header_message(source: &str) -> String {

@@ -126,7 +126,8 @@ impl Upload {
 fn wrap(role: &str, request: &Request) -> http::Request<()> {
     let mut envelope = http::Request::post(format!("{PATH_PREFIX}{role}"))
         .header(METHOD_KEY, request.method().as_str())
-        .header(URI_KEY, request.uri().to_string());
+        // A URI may have raw UTF-8, which a header accepts only as bytes.
+        .header(URI_KEY, request.uri().to_string().into_bytes());
     // The response to `HEAD` declares a body that it lacks.
     if request.method() == Method::HEAD {
         envelope = envelope.method(Method::HEAD);
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn envelope_keeps_the_request_and_cannot_be_forged() {
         let client = PeerAddress([192, 0, 2, 7].into());
-        let request = Request::put("https://logs.example/a%2Fb?c=d")
+        let request = Request::put("https://logs.example/a%2Fb?c=d&e=é")
             .extension(client)
             .header("connection", "keep-alive")
             .header("x-prom-label-policy", "first")

@@ -119,7 +119,7 @@ pub(crate) async fn run(_: UiState, request: RequestContext) -> HandlerResult {
 }
 
 fn redirect(location: &str) -> HandlerResult {
-    let location = HeaderValue::from_str(location)
+    let location = HeaderValue::from_bytes(location.as_bytes())
         .map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?;
     Ok((StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response())
 }

@@ -26,7 +26,8 @@ impl Losses {
 /// Adds the `warnings` that the header of `response` lacks.
 pub(crate) fn with_warning_header(mut response: Response, warnings: &[String]) -> Response {
     let headers = response.headers_mut();
-    for value in warnings.iter().filter_map(|warning| warning.parse::<http::HeaderValue>().ok()) {
+    for value in warnings.iter().filter_map(|warning| http::HeaderValue::from_bytes(warning.as_bytes()).ok())
+    {
         if !headers.get_all(WARNING_HEADER).iter().any(|present| *present == value) {
             headers.append(WARNING_HEADER, value);
         }

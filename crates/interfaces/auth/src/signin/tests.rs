@@ -8,7 +8,7 @@ use super::*;
 fn request(method: &str, headers: &[(&str, &str)]) -> Parts {
     let mut request = http::Request::builder().method(method).header("host", "skald:3100");
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     request.body(()).unwrap().into_parts().0
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use axum::Router;
 use axum::extract::RawQuery;
-use axum::response::Redirect;
+use axum::http::{StatusCode, header};
 use axum::routing::get;
 use futures::future::join_all;
 use skald_api::cluster::{Lifecycle, Members};
@@ -133,7 +133,8 @@ fn nest_under_prefix(router: Router, prefix: &str) -> Router {
     let start_page = prefix.to_owned();
     let redirect = get(move |RawQuery(query): RawQuery| {
         let query = query.map_or_default(|query| format!("?{query}"));
-        std::future::ready(Redirect::temporary(&format!("{start_page}{query}")))
+        let location = format!("{start_page}{query}").into_bytes();
+        std::future::ready((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]))
     });
     super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)
 }

@@ -102,7 +102,7 @@ pub(super) fn ntfy(message: &Message) -> Payload {
     let mut headers =
         HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))]);
     for (name, value) in [("title", title.as_str()), ("click", link), ("tags", tag)] {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
     }
