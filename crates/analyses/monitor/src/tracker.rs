@@ -110,7 +110,9 @@ impl Tracker {
         self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
-            if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {
+            // Even a repeated report is news if nothing was thought to be running.
+            let is_over = |record: &Record| record.phase.has_ended || record.phase.status == Status::Lost;
+            if arrival.has_alarm || self.records.values().all(is_over) {
                 // Its last lines may come from another agent.
                 self.report_at = now;
                 self.request(now.plus(interval / 2));
@@ -320,6 +322,7 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::Labels;
     use skald_model::time::MINUTE;
 
     use super::*;
@@ -360,6 +363,29 @@ mod tests {
         let mut tracker = Tracker { report_at: 1, records: [(0, record)].into(), ..Tracker::default() };
         tracker.locator.last = Timestamp::default().plus(Duration::from_mins(20));
         assert_eq!(tracker.due_at(interval), tracker.locator.last.plus(MIN_HANG_TIME + interval));
+    }
+
+    #[test]
+    fn repeated_report_has_a_run_examined_only_if_it_was_thought_to_be_over() {
+        let interval = Duration::from_secs(10);
+        let labels = Labels::from_pairs([("stream", "run_state")]);
+        let repetition = StreamArrival {
+            substream: labels.clone(),
+            labels,
+            times: TimeRange::inclusive(MINUTE, MINUTE),
+            has_step: false,
+            ends_with_step: false,
+            has_alarm: false,
+            is_history: false,
+            lateness: Duration::ZERO,
+            late_at: 0,
+        };
+        for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
+            let record = Record { phase, time: 1, digest: None, is_doubted: false };
+            let mut tracker = Tracker { records: [(0, record)].into(), ..Tracker::default() };
+            tracker.add_arrival(&repetition, interval, MINUTE);
+            assert_eq!(tracker.requested_at.is_some(), phase.has_ended);
+        }
     }
 
     #[test]

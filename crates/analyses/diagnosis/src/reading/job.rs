@@ -21,7 +21,7 @@ const MAX_NODES: usize = 16_384;
 const MAX_NODE_NAME_BYTES: usize = 64;
 /// For this long after it was observed, a state is taken to hold still.
 const MAX_STATE_AGE: Duration = REPEAT_INTERVAL.saturating_add(Duration::from_mins(1));
-/// A later job of the same run may be other work and no retry, so a failure stands for this long, which is enough for its message.
+/// A later job of the same run may be other work and no retry, so the last failure stands for this long, which is enough for its message.
 const MIN_FAILURE_TIME: Duration = Duration::from_mins(1);
 
 /// One name of a host list, with its ranges.
@@ -472,9 +472,12 @@ fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
     }
 
     let last_submission = submissions.into_values().max();
+    let failures = attempts.iter().filter(|attempt| attempt.report.state == State::Failed);
+    let last_failure = failures.map(|attempt| ends[&attempt.report.command_id]).max();
     let is_retried = |part: &&StateReport| {
         let end = ends[&part.command_id];
-        let is_submitted_again = last_submission > Some(end) && now.since(end) >= MIN_FAILURE_TIME;
+        let is_held = last_failure == Some(end) && now.since(end) < MIN_FAILURE_TIME;
+        let is_submitted_again = last_submission > Some(end) && !is_held;
         unfinished.contains(&part.command_id) && (starts.get(&part.part) > Some(&end) || is_submitted_again)
     };
     let repeated = attempts.iter().map(|attempt| &attempt.report).filter(is_retried);
@@ -502,8 +505,8 @@ fn summarize(
         current.iter().any(|part| part.state == State::Retrying || part.attempt > failed.attempt)
     };
     let final_failure = failed.filter(|failed| !is_retried(failed));
-    // Slurm looks only at the last command of a script. A command that was ended from outside has a reason.
-    let crash = final_failure.filter(|part| is_command(part) && part.reason.is_empty());
+    // Slurm looks only at the exit code of the script. That script may itself have sent `SIGTERM` to a command.
+    let crash = final_failure.filter(|part| is_command(part) && part.reason != TERMINATED);
 
     let missed = whole.and_then(|whole| find_missed_start(whole, current));
 

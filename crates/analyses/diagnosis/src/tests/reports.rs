@@ -301,6 +301,18 @@ fn a_failure_stands_for_a_minute_although_the_next_job_starts_at_once() {
 }
 
 #[test]
+fn the_next_job_replaces_a_cancelled_one_at_once_and_a_failed_one_when_it_fails_too() {
+    for (first, exit_code, expected) in
+        [(State::Failed, 3, State::Failed), (State::Cancelled, 0, State::Succeeded)]
+    {
+        let reports =
+            [ended_as(first, "", command("a", 0, 0, 1)), in_other_job(command("b", 0, 11, exit_code))];
+        let job = Job::new(reports).unwrap();
+        assert_eq!((job.latest().state, job.latest().exit_code), (expected, Some(exit_code)));
+    }
+}
+
+#[test]
 fn a_job_that_ran_beside_the_failed_one_does_not_replace_it() {
     let beside = [command("b", 0, 5, 0), command("c", 0, 200, 0)].map(in_other_job);
     let job = Job::new(beside.into_iter().chain([command("a", 0, 0, 1)])).unwrap();
@@ -361,6 +373,7 @@ fn a_crashed_command_fails_a_job_that_slurm_calls_completed_or_cancelled() {
     for (state, attempt, reason, expected) in [
         (State::Succeeded, 0, "", "failed code: KeyError"),
         (State::Cancelled, 0, "", "failed code: KeyError"),
+        (State::Succeeded, 0, "PREEMPTED", "failed"),
         (State::Succeeded, 1, "", "succeeded"),
         (State::Succeeded, 0, "SIGTERM", "succeeded"),
     ] {
