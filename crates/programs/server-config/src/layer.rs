@@ -196,8 +196,8 @@ impl Origin {
                 format!("environment variable {prefix}{variable}: {key}")
             }
             Self::Flags(names) => {
-                let flag = names.get(&key).map_or("", String::as_str);
-                format!("flag {flag}: {key}")
+                // An error of a whole section has no single flag.
+                names.get(&key).map_or(format!("flags: {key}"), |flag| format!("flag {flag}: {key}"))
             }
         }
     }
