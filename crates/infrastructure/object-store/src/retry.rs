@@ -118,7 +118,8 @@ impl<S: ObjectStore> RetryStore<S> {
     /// Makes one attempt at a read, with hedging.
     async fn try_get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
         let result = self.hedging.run(|| self.inner.get_opts(location, options.clone())).await?;
-        buffer_body(result).await
+        // The response to `HEAD` has the length of the object, but no body.
+        if options.head { Ok(result) } else { buffer_body(result).await }
     }
 }
 
