@@ -44,7 +44,7 @@ pub(crate) struct Outbox {
     #[serde(skip_serializing_if = "String::is_empty")]
     scope: String,
     notifications: Vec<Notification>,
-    /// The [event keys](Notification::event_key) of the notifications that were sent, and when, the oldest first.
+    /// The [event keys](Notification::event_keys) of the notifications that were sent, and when, the oldest first.
     #[serde(skip_serializing_if = "VecDeque::is_empty")]
     told_events: VecDeque<(u64, Timestamp)>,
     #[serde(skip)]
@@ -257,7 +257,7 @@ impl Outbox {
             notification.finished_at = (status != Status::Retrying).then_some(now);
             // Without a view, it only said that its event could not be read.
             if status == Status::Sent && !notification.view.is_empty() {
-                self.told_events.extend(notification.event_key().map(|key| (key, now)));
+                self.told_events.extend(notification.event_keys().map(|key| (key, now)));
             }
         }
         has_changed
@@ -321,12 +321,12 @@ impl Notification {
         self.annotations.insert(name.to_owned(), printable(text.as_ref()));
     }
 
-    /// Returns a hash in which the notifications agree that tell one channel of one event. Alertmanager gets them all, because it routes
+    /// Returns hashes of which the notifications share at least one that tell one channel of one event. Alertmanager gets them all, because it routes
     /// them by the labels of their rules.
-    pub(crate) fn event_key(&self) -> Option<u64> {
-        let event = self.reference?.event_key()?;
-        let is_duplicable = self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0;
-        is_duplicable.then(|| xxhash_rust::xxh3::xxh3_64_with_seed(self.channel.as_bytes(), event))
+    pub(crate) fn event_keys(&self) -> impl Iterator<Item = u64> {
+        let reference = self.reference.filter(|_| self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0);
+        let keys = reference.into_iter().flat_map(|reference| reference.event_keys());
+        keys.map(|key| xxhash_rust::xxh3::xxh3_64_with_seed(self.channel.as_bytes(), key))
     }
 
     /// Returns the number of alerts that it stands for.

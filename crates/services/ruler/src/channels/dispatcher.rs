@@ -196,7 +196,8 @@ impl<'a> Dispatcher<'a> {
         for group in self.ruler.groups_with_notifications(Some(tenant)) {
             let outbox = &group.state.lock().outbox;
             told.extend(outbox.told_events());
-            waiting.extend(outbox.pending().filter_map(|own| Some((own.event_key()?, own.id.clone()))));
+            waiting
+                .extend(outbox.pending().flat_map(|own| own.event_keys().map(|key| (key, own.id.clone()))));
         }
 
         let duplicates = waiting.into_iter().filter(|(key, _)| told.contains(key)).map(|(_, id)| id);
@@ -223,7 +224,7 @@ impl<'a> Dispatcher<'a> {
                     if eligible.contains(&notification.id)
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
-                        && notification.event_key().is_none_or(|key| events.insert(key))
+                        && notification.event_keys().all(|key| events.insert(key))
                     {
                         bytes += notification.payload_bytes();
                         notifications.push(notification.clone());

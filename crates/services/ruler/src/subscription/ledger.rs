@@ -517,14 +517,18 @@ impl Reference {
         matches!(self.news, News::Run { .. })
     }
 
-    /// Returns a hash in which the notifications of one event agree, whichever subscription has made them.
-    pub(crate) fn event_key(&self) -> Option<u64> {
-        if let News::Run { identity, is_digest: true, .. } = self.news {
-            return Some(identity);
+    /// Returns hashes of which the notifications of one event share at least one, whichever subscriptions have made them.
+    pub(crate) fn event_keys(&self) -> Vec<u64> {
+        let by_time =
+            xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes());
+        match self.news {
+            News::Run { identity, is_digest: true, .. } => vec![identity],
+            // An event that is written again after a delete request has another time. The identity differs between subscriptions
+            // that have told different events of the run before.
+            News::Run { identity, .. } => vec![by_time, identity ^ self.kind],
+            News::Late { .. } => vec![by_time],
+            _ => Vec::new(),
         }
-        let is_shared = self.is_for_run() || matches!(self.news, News::Late { .. });
-        is_shared
-            .then(|| xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes()))
     }
 
     /// Returns what is the same if another ruler tells it again.
@@ -704,6 +708,23 @@ mod tests {
         let queued = |minute| event(0, minute, EventKind::Waiting, Status::Waiting);
         let start = event(0, 50, EventKind::Resumed, Status::Running);
         assert_eq!(messages([queued(1), stuck(0, 3), stuck(0, 30), queued(40), start]), ["3", "50"]);
+    }
+
+    #[test]
+    fn subscriptions_agree_on_an_event_that_was_written_again_between_their_evaluations() {
+        let keys = |ledger: &mut Ledger, occurrence: &Occurrence| {
+            BTreeSet::from_iter(ledger.add_event(occurrence, true, 0).unwrap().event_keys())
+        };
+        let mut ledger = Ledger::default();
+        let first = keys(&mut ledger, &event(7, 1, EventKind::Ended, Status::Failed));
+
+        let rewritten = event(7, 2, EventKind::Ended, Status::Failed);
+        assert!(!first.is_disjoint(&keys(&mut Ledger::default(), &rewritten)));
+        for other in
+            [event(8, 1, EventKind::Ended, Status::Failed), event(7, 600, EventKind::Ended, Status::Failed)]
+        {
+            assert!(first.is_disjoint(&keys(&mut ledger, &other)));
+        }
     }
 
     #[test]
