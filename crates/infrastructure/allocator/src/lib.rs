@@ -25,9 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use libmimalloc_sys::{
-    mi_option_allow_thp, mi_option_arena_eager_commit, mi_option_purge_delay, mi_option_set,
-};
+use libmimalloc_sys as sys;
 use mimalloc::MiMalloc;
 
 use crate::pool::{Buffer, Pool, SizeClass};
@@ -40,9 +38,13 @@ const POOL_ALIGN: usize = 64;
 const PURGES_PER_EVICTION: usize = 5;
 
 /// How long freed memory is retained. The ingester's in-memory buffers of tens of megabytes are allocated and
-/// freed constantly, so mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With
+/// freed constantly, so a delay of 10 ms costs 25% more resident memory at full ingest rate. With
 /// 0, every query has to fault its buffers in again.
 const PURGE_DELAY_MS: std::ffi::c_long = 3;
+
+/// After how many allocations on its slow path a thread gives up its free pages. With the default of 10,000, an overloaded server
+/// exceeds its budgets.
+const COLLECT_PERIOD: std::ffi::c_long = 1000;
 
 /// Configures mimalloc to return freed memory promptly, and disables transparent huge pages.
 ///
@@ -51,10 +53,11 @@ pub fn configure() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to set an option")]
     // SAFETY: setting options is not thread safe, and this runs before any other thread does.
     unsafe {
-        mi_option_set(mi_option_purge_delay, PURGE_DELAY_MS);
+        sys::mi_option_set(sys::mi_option_purge_delay, PURGE_DELAY_MS);
         // The freed parts of an arena that was committed at once stay resident, which doubles resident memory under load.
-        mi_option_set(mi_option_arena_eager_commit, 0);
-        mi_option_set(mi_option_allow_thp, 0);
+        sys::mi_option_set(sys::mi_option_arena_eager_commit, 0);
+        sys::mi_option_set(sys::mi_option_allow_thp, 0);
+        sys::mi_option_set(sys::mi_option_generic_collect, COLLECT_PERIOD);
     }
     disable_transparent_huge_pages();
 }
@@ -86,7 +89,7 @@ pub fn purge() {
     // SAFETY: may be called at any time from any thread.
     unsafe {
         let force = true;
-        libmimalloc_sys::mi_collect(force);
+        sys::mi_collect(force);
     }
 }
 
@@ -98,7 +101,7 @@ fn evict_idle_buffers() {
             #[expect(unsafe_code, reason = "frees memory")]
             // SAFETY: mimalloc allocated the buffer, and the pool was its only owner.
             unsafe {
-                libmimalloc_sys::mi_free(buffer.0.as_ptr().cast());
+                sys::mi_free(buffer.0.as_ptr().cast());
             }
         }
     }
@@ -142,7 +145,7 @@ fn allocate_buffer(class: SizeClass) -> *mut u8 {
     #[expect(unsafe_code, reason = "allocates memory")]
     // SAFETY: the alignment is a power of two.
     unsafe {
-        libmimalloc_sys::mi_malloc_aligned(class.bytes(), POOL_ALIGN).cast()
+        sys::mi_malloc_aligned(class.bytes(), POOL_ALIGN).cast()
     }
 }
 
