@@ -3,6 +3,16 @@
 //! Install [`Allocator`], call [`configure`] before spawning threads, and call [`purge`] every
 //! [`PURGE_INTERVAL`]. This crate does no memory accounting.
 //!
+//! # Fragmentation
+//! Push bodies and Parquet pages are a few hundred kilobytes each, are allocated on many threads, and live
+//! from milliseconds to minutes. mimalloc packs eight or more allocations of 64 to 512 KiB into one 4 MiB
+//! page per thread and size class, and returns a page to the OS only when it is entirely free. In a
+//! simulation with 20 pushing threads, 52 MiB of live data kept 195 MiB resident.
+//!
+//! [`Allocator`] pads these allocations to just over 512 KiB, so that each gets a dedicated page. The padding
+//! is never touched and uses no physical memory. This reduces resident memory to 90 MiB, at the cost of two
+//! thirds more time in the allocator and the kernel (0.5 s instead of 0.3 s per 500 MB).
+//!
 //! # Reuse
 //! Freed allocations of 64 KiB to 16 MiB go to a pool, whose capacity [`set_pool_bytes`] sets. Reusing a pooled
 //! buffer avoids page faults. Buffers that stay unused are returned to the OS within ten seconds.
@@ -20,12 +30,12 @@
 mod pool;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use libmimalloc_sys as sys;
 use mimalloc::MiMalloc;
 
 use crate::pool::{Buffer, Pool, SizeClass};
@@ -37,14 +47,23 @@ const POOL_ALIGN: usize = 64;
 /// the flushes of a busy ingester, so that each flush can reuse the buffers of the previous one.
 const PURGES_PER_EVICTION: usize = 5;
 
+/// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+
 /// How long freed memory is retained. The ingester's in-memory buffers of tens of megabytes are allocated and
-/// freed constantly, so a delay of 10 ms costs 25% more resident memory at full ingest rate. With
+/// freed constantly, so mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With
 /// 0, every query has to fault its buffers in again.
 const PURGE_DELAY_MS: std::ffi::c_long = 3;
 
-/// After how many allocations on its slow path a thread gives up its free pages. With the default of 10,000, an overloaded server
-/// exceeds its budgets.
-const COLLECT_PERIOD: std::ffi::c_long = 1000;
+/// mimalloc option ID: commit an entire arena when it is reserved. If enabled, freed parts of the arena stay
+/// resident for a long time, which doubles resident memory under concurrent pushes and queries.
+const ARENA_EAGER_COMMIT: libmimalloc_sys::mi_option_t = 4;
+
+/// mimalloc option ID: allow transparent huge pages.
+const ALLOW_THP: libmimalloc_sys::mi_option_t = 43;
+
+/// Allocation sizes that share 4 MiB pages in mimalloc, in bytes.
+const SHARED_PAGE_SIZES: RangeInclusive<usize> = ((64 << 10) + 1)..=(512 << 10);
 
 /// Configures mimalloc to return freed memory promptly, and disables transparent huge pages.
 ///
@@ -53,11 +72,9 @@ pub fn configure() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to set an option")]
     // SAFETY: setting options is not thread safe, and this runs before any other thread does.
     unsafe {
-        sys::mi_option_set(sys::mi_option_purge_delay, PURGE_DELAY_MS);
-        // The freed parts of an arena that was committed at once stay resident, which doubles resident memory under load.
-        sys::mi_option_set(sys::mi_option_arena_eager_commit, 0);
-        sys::mi_option_set(sys::mi_option_allow_thp, 0);
-        sys::mi_option_set(sys::mi_option_generic_collect, COLLECT_PERIOD);
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
+        libmimalloc_sys::mi_option_set(ARENA_EAGER_COMMIT, 0);
+        libmimalloc_sys::mi_option_set(ALLOW_THP, 0);
     }
     disable_transparent_huge_pages();
 }
@@ -76,7 +93,11 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Evicts idle buffers from the pool, and forces mimalloc to return free memory to the OS.
 ///
-/// mimalloc returns memory only while a thread frees or allocates, so an idle process would keep what it last freed.
+/// Works around a race in mimalloc 3.3, which stores the next purge deadline both per arena and globally. A
+/// purge that finds nothing clears the global deadline. If another thread frees memory at that moment, only
+/// the arena's deadline stays set, and no purge ever runs again. With 20 pushing clients this happens within
+/// about 30 s, and resident memory grows from 60 MiB to over 200 MiB. A forced purge ignores and resets both
+/// deadlines.
 ///
 /// The calling thread must have allocated before, so that it has a thread-local heap.
 pub fn purge() {
@@ -89,7 +110,7 @@ pub fn purge() {
     // SAFETY: may be called at any time from any thread.
     unsafe {
         let force = true;
-        sys::mi_collect(force);
+        libmimalloc_sys::mi_collect(force);
     }
 }
 
@@ -101,7 +122,7 @@ fn evict_idle_buffers() {
             #[expect(unsafe_code, reason = "frees memory")]
             // SAFETY: mimalloc allocated the buffer, and the pool was its only owner.
             unsafe {
-                sys::mi_free(buffer.0.as_ptr().cast());
+                libmimalloc_sys::mi_free(buffer.0.as_ptr().cast());
             }
         }
     }
@@ -125,9 +146,14 @@ fn disable_transparent_huge_pages() {
     }
 }
 
-/// mimalloc, with a pool of large buffers.
+/// mimalloc, with a dedicated page for each allocation of 64 to 512 KiB, and a pool of large buffers.
 #[derive(Debug)]
 pub struct Allocator;
+
+/// Pads `size` past [`SHARED_PAGE_SIZES`] if it falls in that range.
+fn padded_size(size: usize) -> usize {
+    if SHARED_PAGE_SIZES.contains(&size) { SHARED_PAGE_SIZES.end() + 1 } else { size }
+}
 
 /// Returns `None` if allocations with this size and alignment are not pooled.
 #[inline]
@@ -145,7 +171,7 @@ fn allocate_buffer(class: SizeClass) -> *mut u8 {
     #[expect(unsafe_code, reason = "allocates memory")]
     // SAFETY: the alignment is a power of two.
     unsafe {
-        sys::mi_malloc_aligned(class.bytes(), POOL_ALIGN).cast()
+        libmimalloc_sys::mi_malloc_aligned(padded_size(class.bytes()), POOL_ALIGN).cast()
     }
 }
 
@@ -169,7 +195,7 @@ unsafe impl GlobalAlloc for Allocator {
 
         let ptr = allocate_buffer(class);
         if !ptr.is_null() {
-            // SAFETY: `ptr` is valid for `layout.size()` bytes. The rest of the buffer is not zeroed, so it stays non-resident.
+            // SAFETY: `ptr` is valid for `layout.size()` bytes. The padding is not zeroed, so it stays non-resident.
             unsafe { ptr.write_bytes(0, layout.size()) };
         }
         ptr
@@ -219,6 +245,15 @@ mod tests {
 
     #[global_allocator]
     static ALLOCATOR: Allocator = Allocator;
+
+    #[test]
+    fn pads_only_medium_allocations() {
+        for (size, expected) in
+            [(0, 0), (65_536, 65_536), (65_537, 524_289), (524_288, 524_289), (600_000, 600_000)]
+        {
+            assert_eq!(padded_size(size), expected);
+        }
+    }
 
     #[test]
     fn zeroes_and_preserves_content_on_resize() {
