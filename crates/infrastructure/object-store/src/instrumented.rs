@@ -150,7 +150,7 @@ impl StoreMetrics {
     /// Returns for how long requests have been made without one that succeeded within a second. A request that was
     /// cancelled, or was merely large, counts until the next such success.
     pub fn unanswered_for(&self) -> Duration {
-        self.unanswered_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+        self.unanswered_since.lock().map_or_default(|since| since.elapsed())
     }
 
     /// Returns the last failure, unless a request has succeeded since.

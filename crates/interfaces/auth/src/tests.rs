@@ -43,7 +43,7 @@ fn basic(user: &str, password: &str) -> String {
 async fn send(auth: &Arc<Auth>, access: Access, headers: &[(&str, &str)]) -> (u16, String) {
     let echo_tenant = |request: Request| async move {
         assert!(!request.headers().contains_key("authorization"), "credentials must be stripped");
-        request.headers().get(TENANT_HEADER).map_or(String::new(), |v| v.to_str().unwrap().to_owned())
+        request.headers().get(TENANT_HEADER).map_or_default(|v| v.to_str().unwrap().to_owned())
     };
     let guard = AuthGuard { auth: Some(auth.clone()), config: Arc::default(), access };
     let router = Router::new().fallback(echo_tenant).layer(from_fn_with_state(guard, require_auth));

@@ -172,7 +172,7 @@ impl FileSource {
         let decompression = config.decompression.as_ref().filter(|settings| settings.enabled);
         let format = decompression.map(|settings| content::parse_format(&settings.format)).transpose()?;
         let initial_delay =
-            decompression.map_or(Duration::ZERO, |settings| settings.initial_delay.0.min(MAX_INITIAL_DELAY));
+            decompression.map_or_default(|settings| settings.initial_delay.0.min(MAX_INITIAL_DELAY));
 
         let table = Table::new(registry.clone(), metrics.files.clone());
         Ok(Self {

@@ -95,7 +95,6 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         }
         "runs" if has("--failed") => Some("use `skald runs --status failed`"),
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
-        "series" => Some("use `skald labels NAME --selector SELECTOR`"),
         _ => None,
     }
 }
@@ -309,7 +308,7 @@ mod tests {
     fn plausible_commands_work_or_get_a_tip() {
         assert_normalized("logs app=train KeyError --last 1h", "logs app=train KeyError --last 1h");
         assert_normalized("serve --port 3200", "serve --port 3200");
-        for input in ["query -f error", "runs --failed", "run python3 train.py", "series"] {
+        for input in ["query -f error", "runs --failed", "run python3 train.py"] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
             assert!(
                 Cli::try_parse_from(&arguments).is_err()

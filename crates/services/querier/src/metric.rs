@@ -185,7 +185,7 @@ impl Aggregation<'_> {
         self.querier
             .pool
             .run_inline_if(is_short, self.tenant, move |_| {
-                Ok(partial.map_or_else(Vec::new, |partial| partial.value.encode()))
+                Ok(partial.map_or_default(|partial| partial.value.encode()))
             })
             .await
     }

@@ -310,7 +310,7 @@ impl Fixture {
 
     /// Returns the blocks that a query frontend passes to tasks: those that are not entirely removed.
     fn candidates(&self, removals: Option<&RemovalSpec>) -> Vec<BlockRef> {
-        let rules = removals.map_or_else(RemovalRules::default, |spec| RemovalRules::compile(spec).unwrap());
+        let rules = removals.map_or_default(|spec| RemovalRules::compile(spec).unwrap());
         let entries = self.table.sorted_runs.iter().flat_map(|sorted_run| &sorted_run.blocks);
         let candidates =
             entries.zip(&self.blocks).filter(|(entry, _)| rules.block_verdict(entry) != Verdict::Drop);

@@ -119,7 +119,7 @@ impl Group {
         let reservation =
             previous.map_or_else(|| memory.definitions.reservation(), |old| old.reservation.clone());
         reservation.resize(definition.memory_bytes(&id.namespace))?;
-        let state = previous.map_or_else(GroupState::default, |old| old.state.lock().clone());
+        let state = previous.map_or_default(|old| old.state.lock().clone());
 
         let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)
             .map_err(|error| Error::invalid(error.to_string()))?;

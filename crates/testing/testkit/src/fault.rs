@@ -339,7 +339,7 @@ fn inject_list_fault(
     prefix: Option<&Path>,
     listing: BoxStream<'static, Result<ObjectMeta>>,
 ) -> BoxStream<'static, Result<ObjectMeta>> {
-    let path = prefix.map_or(String::new(), ToString::to_string);
+    let path = prefix.map_or_default(ToString::to_string);
     let decision = async move {
         match handle.0.next_fault(Request::List, &path).await {
             Some(fault) => futures::stream::iter([Err(injected_error(fault, &path))]).boxed(),

@@ -341,7 +341,7 @@ proptest! {
         let selector_b = Selector::new(vec![Matcher::new("app", MatchOp::Equal, "b").unwrap()]);
         removals.cutoffs = [(selector_b, cutoffs.1)].into();
         // Also check the rules after a round trip through their wire form.
-        let round_tripped = removals.to_spec().map_or_else(RemovalRules::default, |s| RemovalRules::compile(&s).unwrap());
+        let round_tripped = removals.to_spec().map_or_default(|s| RemovalRules::compile(&s).unwrap());
         for removals in [removals, round_tripped] {
             let received = rows.iter().map(|r| r.received);
             let source = EntrySource::Memory {

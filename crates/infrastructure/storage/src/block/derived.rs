@@ -245,7 +245,7 @@ impl DerivedVerifier {
             times: times.unwrap_or_default(),
             codes: templates.iter().flat_map(TemplateColumn::codes).copied().collect(),
             templates: templates
-                .map_or_else(Vec::new, |column| column.map(&WordSearch::ALL, Vec::new(), <[u8]>::to_vec)),
+                .map_or_default(|column| column.map(&WordSearch::ALL, Vec::new(), <[u8]>::to_vec)),
         })
     }
 

@@ -100,7 +100,7 @@ impl Socket {
 }
 
 fn load_tls(config: &Syslog) -> Result<Option<ServerTls>> {
-    let tls = config.tls_config.as_ref().map_or_else(ServerTlsConfig::default, |tls| ServerTlsConfig {
+    let tls = config.tls_config.as_ref().map_or_default(|tls| ServerTlsConfig {
         cert_file: tls.cert_file.clone(),
         key_file: tls.key_file.clone(),
         client_ca_file: tls.ca_file.clone(),

@@ -104,7 +104,7 @@ impl Watchdog {
     }
 
     fn stalled_for(&self, now: Instant) -> Duration {
-        self.stalled_since.map_or(Duration::ZERO, |since| now - since)
+        self.stalled_since.map_or_default(|since| now - since)
     }
 
     /// Returns the number of whole intervals that the running query has newly waited through.

@@ -137,8 +137,7 @@ impl Inbox<'_> {
         let with_status =
             |status: &str| Vec::from_iter(own.iter().filter(|delivery| delivery.label("status") == status));
 
-        let told =
-            self.program.incident.as_ref().map_or_else(Vec::new, |incident| with_status(incident.status));
+        let told = self.program.incident.as_ref().map_or_default(|incident| with_status(incident.status));
         if self.is_calm && told.len() > 1 {
             return Some(Fault::Wrong("its incident is told twice"));
         }

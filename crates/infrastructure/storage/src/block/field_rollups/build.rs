@@ -201,7 +201,7 @@ impl<'g> FieldRows<'g> {
             formats: if matches!(values, Values::Unknown) { None } else { group.formats.as_ref() },
             values: if let Values::Column(column) = values { Some(column) } else { None },
             templates,
-            mentions: templates.map_or_else(Vec::new, |templates| search.find_all(templates)),
+            mentions: templates.map_or_default(|templates| search.find_all(templates)),
         }
     }
 

@@ -223,7 +223,7 @@ impl Fixture {
     pub(super) async fn send(&self, token: &str, headers: &[(&str, &str)]) -> Response {
         let echo_tenant = |request: Request| async move {
             assert!(!request.headers().contains_key(ID_TOKEN_HEADER), "credentials must be stripped");
-            request.headers().get(TENANT_HEADER).map_or(String::new(), |v| v.to_str().unwrap().to_owned())
+            request.headers().get(TENANT_HEADER).map_or_default(|v| v.to_str().unwrap().to_owned())
         };
         let guard = AuthGuard { auth: Some(self.auth.clone()), config: Arc::default(), access: Access::Read };
         let router = Router::new().fallback(echo_tenant).layer(from_fn_with_state(guard, require_auth));
