@@ -324,7 +324,8 @@ impl Notification {
     /// Returns hashes of which the notifications share at least one that tell one channel of one event. Alertmanager gets them all, because it routes
     /// them by the labels of their rules.
     pub(crate) fn event_keys(&self) -> impl Iterator<Item = u64> {
-        let reference = self.reference.filter(|_| self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0);
+        let reference =
+            if self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0 { self.reference } else { None };
         let keys = reference.into_iter().flat_map(|reference| reference.event_keys());
         keys.map(|key| xxhash_rust::xxh3::xxh3_64_with_seed(self.channel.as_bytes(), key))
     }

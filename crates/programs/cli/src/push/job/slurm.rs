@@ -25,7 +25,7 @@ impl Controller {
     pub(super) fn new(attempt: u32) -> Self {
         // The other tasks of a step spare the controller.
         let is_first_task = env_var("SLURM_PROCID").is_none_or(|task| task == "0");
-        Self { job: super::identity::slurm_job(&env_var).filter(|_| is_first_task), attempt }
+        Self { job: if is_first_task { super::identity::slurm_job(&env_var) } else { None }, attempt }
     }
 
     /// Returns the state, as `sacct` names it, in which the job's attempt is ending. Returns `None` if the job goes on, or if Slurm does
