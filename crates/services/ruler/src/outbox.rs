@@ -25,8 +25,8 @@ const MAX_HISTORY: usize = 50;
 const MAX_PENDING: usize = 2000;
 /// From this size on, a backlog is full for subscriptions.
 const MAX_SUBSCRIBED: usize = MAX_PENDING / 2;
-/// How many events that were told are remembered, for up to [`MAX_AGE`].
-const MAX_TOLD_EVENTS: usize = 5000;
+/// How many keys of events that were told are remembered, for up to [`MAX_AGE`]. Most events have two.
+const MAX_TOLD_KEYS: usize = 10_000;
 /// Longer labels and annotations are cut.
 const MAX_TEXT_BYTES: usize = 8 << 10;
 /// The size of a notification apart from its text.
@@ -279,7 +279,7 @@ impl Outbox {
         }
 
         let forgotten = self.told_events.partition_point(|(_, told_at)| now.since(*told_at) > MAX_AGE);
-        self.told_events.drain(..forgotten.max(self.told_events.len().saturating_sub(MAX_TOLD_EVENTS)));
+        self.told_events.drain(..forgotten.max(self.told_events.len().saturating_sub(MAX_TOLD_KEYS)));
 
         let before = self.notifications.len();
         let mut excess = (before - self.pending().count()).saturating_sub(MAX_HISTORY);

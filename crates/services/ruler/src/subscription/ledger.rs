@@ -140,6 +140,9 @@ pub(crate) enum News {
     /// `identity` does not depend on when the event was written.
     Run {
         identity: u64,
+        /// The time of the run's last line, as of the event.
+        #[serde(default)]
+        last_line: Timestamp,
         before: Told,
         /// Whether the run stands for the repeats of its schedule.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -346,7 +349,8 @@ impl Ledger {
             format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
                 .as_bytes(),
         );
-        let news = News::Run { identity, before, is_digest: false, closed_failures };
+        let news =
+            News::Run { identity, last_line: told.last_line, before, is_digest: false, closed_failures };
         let reference = Reference { count: 1, ..Reference::new(occurrence, news) };
         if told.is_incident()
             && let Some(key) = key
@@ -523,9 +527,9 @@ impl Reference {
             xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes());
         match self.news {
             News::Run { identity, is_digest: true, .. } => vec![identity],
-            // An event that is written again after a delete request has another time. The identity differs between subscriptions
-            // that have told different events of the run before.
-            News::Run { identity, .. } => vec![by_time, identity ^ self.kind],
+            // An event that is written again after a delete request has another time, so it needs the second key. The identity alone
+            // would not do: each subscription counts the messages of a run from 1, so a new one gives a later failure the same identity.
+            News::Run { identity, last_line, .. } => vec![by_time, identity ^ self.kind ^ last_line as u64],
             News::Late { .. } => vec![by_time],
             _ => Vec::new(),
         }
@@ -710,21 +714,25 @@ mod tests {
         assert_eq!(messages([queued(1), stuck(0, 3), stuck(0, 30), queued(40), start]), ["3", "50"]);
     }
 
+    /// Returns whether a channel would take the first messages of two subscriptions, which are about these events, for the same.
+    fn are_duplicates(first: &Occurrence, second: &Occurrence) -> bool {
+        let keys = |occurrence| Ledger::default().add_event(occurrence, true, 0).unwrap().event_keys();
+        !BTreeSet::from_iter(keys(first)).is_disjoint(&BTreeSet::from_iter(keys(second)))
+    }
+
     #[test]
     fn subscriptions_agree_on_an_event_that_was_written_again_between_their_evaluations() {
-        let keys = |ledger: &mut Ledger, occurrence: &Occurrence| {
-            BTreeSet::from_iter(ledger.add_event(occurrence, true, 0).unwrap().event_keys())
-        };
-        let mut ledger = Ledger::default();
-        let first = keys(&mut ledger, &event(7, 1, EventKind::Ended, Status::Failed));
+        let failure = event(7, 1, EventKind::Ended, Status::Failed);
+        let mut rewritten = event(7, 2, EventKind::Ended, Status::Failed);
+        rewritten.event.as_mut().unwrap().run.last = Rfc3339(failure.time);
+        assert!(are_duplicates(&failure, &rewritten));
+    }
 
-        let rewritten = event(7, 2, EventKind::Ended, Status::Failed);
-        assert!(!first.is_disjoint(&keys(&mut Ledger::default(), &rewritten)));
-        for other in
-            [event(8, 1, EventKind::Ended, Status::Failed), event(7, 600, EventKind::Ended, Status::Failed)]
-        {
-            assert!(first.is_disjoint(&keys(&mut ledger, &other)));
-        }
+    #[test]
+    fn a_new_subscription_does_not_take_an_equal_failure_for_the_earlier_one() {
+        let failure = event(7, 1, EventKind::Ended, Status::Failed);
+        assert!(!are_duplicates(&failure, &event(7, 2, EventKind::Ended, Status::Failed)));
+        assert!(!are_duplicates(&failure, &event(8, 1, EventKind::Ended, Status::Failed)));
     }
 
     #[test]
