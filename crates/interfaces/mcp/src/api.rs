@@ -42,7 +42,7 @@ impl Reply {
     /// Returns the warnings in its header, which name the periods whose entries may be lost.
     pub fn warnings(&self) -> Vec<String> {
         let values = self.headers.get_all("x-skald-warning").iter();
-        values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect()
+        values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
     }
 }
 
