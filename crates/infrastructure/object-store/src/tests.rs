@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use object_store::aws::AmazonS3Builder;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -313,6 +314,20 @@ async fn retries_transient_errors_except_conditional_put() {
     (0..1000).for_each(|_| handle.arm(Request::Get, "x", Fault::Error));
     assert!(store.get(&path).await.is_err());
     assert!(metrics.requests(Operation::Get) < 100);
+}
+
+#[tokio::test]
+async fn head_of_a_cloud_store_has_a_size_but_no_body() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let object = async || ([("etag", "1"), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")], "abc");
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(object)).into_future());
+
+    let builder = AmazonS3Builder::new().with_endpoint(endpoint).with_bucket_name("logs");
+    let bucket = builder.with_allow_http(true).with_skip_signature(true).build().unwrap();
+    let store = RetryStore::new(bucket, RetryPolicy::default());
+    assert_eq!(store.head(&Path::from("x")).await.unwrap().size, 3);
+    assert_eq!(read(&store, "x").await, "abc");
 }
 
 #[tokio::test(start_paused = true)]
