@@ -81,7 +81,7 @@ pub fn hash_token(token: &str) -> anyhow::Result<String> {
         );
     }
 
-    Ok(Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(Sha256::digest(token)))
 }
 
 /// Returns a key from the operating system's source of randomness.

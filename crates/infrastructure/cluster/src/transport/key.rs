@@ -109,8 +109,7 @@ impl PeerTokens {
 }
 
 fn derive_token(key: &hmac::Key) -> String {
-    let signature = hmac::sign(key, TOKEN_MESSAGE);
-    signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(hmac::sign(key, TOKEN_MESSAGE))
 }
 
 #[cfg(test)]

@@ -188,8 +188,7 @@ impl Asset {
     /// Derives the `ETag` from the gzip trailer, which holds the CRC-32 and length of the content (RFC 1952).
     fn etag(&self) -> String {
         let trailer = &self.gzipped[self.gzipped.len().saturating_sub(GZIP_TRAILER_BYTES)..];
-        let digits: String = trailer.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("\"{digits}\"")
+        format!("\"{}\"", hex::encode(trailer))
     }
 
     fn decompress(&self) -> Vec<u8> {

@@ -384,7 +384,7 @@ fn adler32(bytes: &[u8]) -> u32 {
 }
 
 pub(super) fn hex_digest(algorithm: &'static digest::Algorithm, bytes: &[u8]) -> String {
-    digest::digest(algorithm, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest::digest(algorithm, bytes))
 }
 
 fn to_json(value: &Value<'_>) -> serde_json::Value {
