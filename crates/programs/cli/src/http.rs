@@ -151,19 +151,12 @@ impl Client {
         serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
     }
 
-    /// Sends a request with additional headers and a body, and returns the response body.
+    /// Sends a request with a body, and returns the response body.
     ///
     /// # Errors
     /// Same as [`Client::get`].
-    pub async fn request(
-        &self,
-        method: Method,
-        path: &str,
-        parameters: &[(&str, String)],
-        headers: HeaderMap,
-        body: Vec<u8>,
-    ) -> Result<Bytes, Error> {
-        self.send(method, path, parameters, headers, body.into(), RetryMode::FailFast).await
+    pub async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Bytes, Error> {
+        self.send(method, path, &[], HeaderMap::new(), body.into(), RetryMode::FailFast).await
     }
 
     /// Sends a request, prints the warnings of the response, and returns its body.

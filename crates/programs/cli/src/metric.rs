@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use crate::flags::OutputFormat;
-use crate::output::{format_label_map, write_csv};
+use crate::output::format_label_map;
 use crate::response::{LabelMap, QueryResult, RangeSeries};
 use crate::table::{Align, write_table};
 use crate::time::{self, Zone};
@@ -29,7 +29,6 @@ pub(crate) fn write(
     match format {
         OutputFormat::Jsonl => write_jsonl(out, &series),
         OutputFormat::Raw => write_raw(out, &series),
-        OutputFormat::Csv => write_csv_samples(out, &series),
         OutputFormat::Default if is_matrix => write_matrix(out, zone, &series),
         OutputFormat::Default => write_vector(out, &series),
     }
@@ -42,17 +41,6 @@ fn write_jsonl(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
             let line = JsonSample { timestamp, labels, value: &sample.value };
             serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
             out.write_all(b"\n")?;
-        }
-    }
-    Ok(())
-}
-
-fn write_csv_samples(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
-    write_csv(out, ["timestamp", "labels", "value"].into_iter())?;
-    for RangeSeries { metric: labels, values: samples } in series {
-        let labels = format_label_map(labels);
-        for sample in samples {
-            write_csv(out, [&*time::format_exact(sample.timestamp()), &labels, &sample.value].into_iter())?;
         }
     }
     Ok(())

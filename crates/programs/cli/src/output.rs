@@ -1,10 +1,10 @@
-//! Output formatting for log entries: default, raw, JSON Lines and CSV.
+//! Output formatting for log entries: default, raw and JSON Lines.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
-use skald_formats::{csv, terminal};
+use skald_formats::terminal;
 use skald_model::labels::write_go_quoted;
 
 use crate::flags::OutputFormat;
@@ -63,7 +63,7 @@ pub(crate) enum EntryRole {
     Context,
 }
 
-/// Formats log entries. Keeps track of common labels and the CSV header across pages.
+/// Formats log entries. Keeps track of common labels across pages.
 #[derive(Debug)]
 pub(crate) struct Printer {
     format: OutputFormat,
@@ -71,7 +71,6 @@ pub(crate) struct Printer {
     use_color: bool,
     /// Labels shared by all entries so far, or `None` before the first page.
     common: Option<LabelMap>,
-    wrote_csv_header: bool,
     buffer: String,
 }
 
@@ -89,7 +88,7 @@ struct JsonLine<'a> {
 
 impl Printer {
     pub(crate) fn new(format: OutputFormat, display: DisplayFlags, use_color: bool) -> Self {
-        Self { format, display, use_color, common: None, wrote_csv_header: false, buffer: String::new() }
+        Self { format, display, use_color, common: None, buffer: String::new() }
     }
 
     /// Narrows the common labels, which are omitted from each line, to those that `entries` also share.
@@ -150,35 +149,8 @@ impl Printer {
                 serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
                 out.write_all(b"\n")
             }
-            OutputFormat::Csv => self.write_csv(out, entry),
             OutputFormat::Default => self.write_default(out, entry, role),
         }
-    }
-
-    /// Writes the timestamp, labels and line as a CSV record. Each `--include-label` gets its own column.
-    fn write_csv(&mut self, out: &mut impl Write, entry: &Entry) -> io::Result<()> {
-        if !self.wrote_csv_header {
-            self.wrote_csv_header = true;
-            self.write_csv_header(out)?;
-        }
-
-        let time = time::format_exact(entry.timestamp);
-        let label_set = format_labels(entry.all_labels().filter(|(name, _)| self.display.shows_label(name)));
-        let labels: Vec<&str> = match self.display.include_label.as_slice() {
-            [] if self.display.no_labels => vec![],
-            [] => vec![&label_set],
-            included => included.iter().map(|name| entry.label(name).unwrap_or_default()).collect(),
-        };
-        write_csv(out, [&*time].into_iter().chain(labels).chain([&*entry.line]))
-    }
-
-    fn write_csv_header(&self, out: &mut impl Write) -> io::Result<()> {
-        let labels = match self.display.include_label.as_slice() {
-            [] if self.display.no_labels => vec![],
-            [] => vec!["labels"],
-            included => included.iter().map(String::as_str).collect(),
-        };
-        write_csv(out, ["timestamp"].into_iter().chain(labels).chain(["line"]))
     }
 
     fn write_default(&mut self, out: &mut impl Write, entry: &Entry, role: EntryRole) -> io::Result<()> {
@@ -229,19 +201,6 @@ fn level_color(entry: &Entry) -> &'static str {
         "debug" | "trace" => style::BLUE,
         _ => style::CYAN,
     }
-}
-
-/// Writes one CSV record (RFC 4180).
-pub(crate) fn write_csv<'a>(out: &mut impl Write, fields: impl Iterator<Item = &'a str>) -> io::Result<()> {
-    let mut record = Vec::new();
-    for (index, field) in fields.enumerate() {
-        if index > 0 {
-            record.push(b',');
-        }
-        csv::write_field(&mut record, field.as_bytes());
-    }
-    record.extend_from_slice(b"\r\n");
-    out.write_all(&record)
 }
 
 /// Formats labels as `{name="value", …}`.
@@ -344,21 +303,6 @@ mod tests {
         assert_eq!(color(&[("app", "x")], &[("detected_level", "error")]), "\x1b[31m");
         assert_eq!(color(&[("level", "WARN")], &[]), "\x1b[33m");
         assert_eq!(color(&[("app", "error")], &[]), "\x1b[36m");
-    }
-
-    #[test]
-    fn writes_csv_header_and_quotes_fields() {
-        let entries =
-            [entry("a, \"b\"", &[("app", "x"), ("pod", "1")], &[]), entry("c", &[("app", "y")], &[])];
-        let render_with = |display| render(&mut Printer::new(OutputFormat::Csv, display, false), &entries);
-        let time = "2023-11-14T22:13:20.123456789Z";
-        let include_label = vec!["pod".to_owned(), "app".to_owned()];
-        assert_eq!(
-            render_with(DisplayFlags { include_label, ..utc() }),
-            format!("timestamp,pod,app,line\r\n{time},1,x,\"a, \"\"b\"\"\"\r\n{time},,y,c\r\n")
-        );
-        assert!(render_with(utc()).starts_with("timestamp,labels,line\r\n"));
-        assert!(render_with(utc()).contains(r#","{app=""y""}",c"#));
     }
 
     #[test]

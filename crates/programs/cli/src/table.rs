@@ -28,15 +28,11 @@ pub(crate) fn write_table<const N: usize>(
 
     for row in all_rows {
         let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            if column > 0 {
-                line.push_str("  ");
-            }
-            let width = widths[column];
-            match align[column] {
-                Align::Left => line.push_str(&format!("{cell:<width$}")),
-                Align::Right => line.push_str(&format!("{cell:>width$}")),
-            }
+        for ((cell, width), side) in row.iter().zip(widths).zip(align) {
+            line += &match side {
+                Align::Left => format!("{cell:<width$}  "),
+                Align::Right => format!("{cell:>width$}  "),
+            };
         }
         writeln!(out, "{}", line.trim_end())?;
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use http::{HeaderMap, Method, StatusCode};
+use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use skald_cli::{Client, Connection, Session};
@@ -216,11 +216,11 @@ impl Change<'_> {
         let result = match self.after {
             Some(group) => {
                 let body = to_yaml(group).into_bytes();
-                client.request(Method::POST, &path, &[], HeaderMap::new(), body).await
+                client.request(Method::POST, &path, body).await
             }
             None => {
                 let path = format!("{path}/{}", encode_segment(name));
-                client.request(Method::DELETE, &path, &[], HeaderMap::new(), vec![]).await
+                client.request(Method::DELETE, &path, vec![]).await
             }
         };
         result.with_context(|| format!("failed to sync rule group {namespace}/{name}"))?;
