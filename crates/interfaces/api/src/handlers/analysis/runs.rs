@@ -17,10 +17,9 @@ const MAX_KEY_BYTES: usize = 128;
 pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let by = key(&request)?;
     let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
 
-    let list = question(&request, &selection, by).list(limit).await?;
+    let list = question(&request, &selection)?.list(limit).await?;
     request.responder().json(list).await
 }
 
@@ -28,7 +27,6 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
 pub(crate) async fn summary(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let by = key(&request)?;
     let group_by = match request.params.first("group_by") {
         "node" => GroupBy::Node,
         "owner" => GroupBy::Owner,
@@ -36,8 +34,7 @@ pub(crate) async fn summary(state: QueryState, request: RequestContext) -> Handl
         other => return Err(invalid("group_by", format!("expected node, owner or category, got {other:?}"))),
     };
 
-    let question = question(&request, &selection, by);
-    let summary = question.summarize(group_by).await?;
+    let summary = question(&request, &selection)?.summarize(group_by).await?;
     request.responder().json(summary).await
 }
 
@@ -45,11 +42,9 @@ pub(crate) async fn summary(state: QueryState, request: RequestContext) -> Handl
 pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let by = key(&request)?;
     let id = request.params.first("run");
 
-    let question = question(&request, &selection, by);
-    let reason = match question.diagnose(id).await? {
+    let reason = match question(&request, &selection)?.diagnose(id).await? {
         Some(report) => return request.responder().json(report).await,
         None if id.is_empty() => "it is empty, and the newest selected line belongs to no run".to_owned(),
         None => format!(
@@ -60,28 +55,21 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
     Err(invalid("run", [vec![reason], request.losses()?.warnings()].concat().join("; ")))
 }
 
+/// Returns the question about the runs in `selection`, which the parameter `by` may group.
 fn question<'a>(
     request: &'a AnalysisRequest<'_>,
     selection: &'a Selection,
-    by: Option<&'a str>,
-) -> runs::Request<'a> {
-    runs::Request {
+) -> Result<runs::Request<'a>, ApiError> {
+    let by = request.params.first("by");
+    if by.len() > MAX_KEY_BYTES || !(by.is_empty() || is_sanitized_name(by)) {
+        return Err(invalid("by", format!("expected the name of a label or field, got {by:?}")));
+    }
+
+    Ok(runs::Request {
         analyzer: &request.analyzer,
         limits: &*request.shared.limits,
         selection,
-        by,
+        by: (!by.is_empty()).then_some(by),
         now: request.now,
-    }
-}
-
-/// Returns the parameter `by`.
-fn key(request: &RequestContext) -> Result<Option<&str>, ApiError> {
-    let by = request.params.first("by");
-    if by.is_empty() {
-        return Ok(None);
-    }
-    if by.len() > MAX_KEY_BYTES || !is_sanitized_name(by) {
-        return Err(invalid("by", format!("expected the name of a label or field, got {by:?}")));
-    }
-    Ok(Some(by))
+    })
 }
