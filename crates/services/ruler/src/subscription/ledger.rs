@@ -94,6 +94,8 @@ pub(crate) struct Told {
     signature: u64,
     /// The number of messages so far.
     sequence: u64,
+    /// The `last_line` of the first message. A subscription that was created later also counts from 1, and this tells its messages apart.
+    origin: Option<Timestamp>,
     /// Whether it cannot start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_action: bool,
@@ -140,9 +142,6 @@ pub(crate) enum News {
     /// `identity` does not depend on when the event was written.
     Run {
         identity: u64,
-        /// The time of the run's last line, as of the event.
-        #[serde(default)]
-        last_line: Timestamp,
         before: Told,
         /// Whether the run stands for the repeats of its schedule.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -311,7 +310,12 @@ impl Ledger {
         let mut before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
         if before.platform_id.zip(platform_id).is_some_and(|(old, new)| old != new) {
             // Another run has taken the name.
-            before = Told { time: before.time, sequence: before.sequence, ..Told::default() };
+            before = Told {
+                time: before.time,
+                sequence: before.sequence,
+                origin: before.origin,
+                ..Told::default()
+            };
         }
 
         let mut told = Told {
@@ -320,6 +324,7 @@ impl Ledger {
             status: event.run.status,
             signature: xxh3_64(event.run.signature.as_bytes()),
             sequence: before.sequence + 1,
+            origin: before.origin.or(Some(event.run.last.0)),
             needs_action: event.run.status == Status::Waiting && event.run.is_incident(),
             platform_id,
             is_repeat: false,
@@ -346,11 +351,10 @@ impl Ledger {
         }
 
         let identity = xxh3_64(
-            format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
+            format!("{:?}", (told.status, told.signature, told.sequence, told.origin, event.locator.first))
                 .as_bytes(),
         );
-        let news =
-            News::Run { identity, last_line: told.last_line, before, is_digest: false, closed_failures };
+        let news = News::Run { identity, before, is_digest: false, closed_failures };
         let reference = Reference { count: 1, ..Reference::new(occurrence, news) };
         if told.is_incident()
             && let Some(key) = key
@@ -435,7 +439,7 @@ impl Ledger {
             {
                 // An event that is written again may get the time of the run's last line, by a clock that is behind or ahead.
                 range = TimeRange::new(range.start.min(told.last_line), range.end.plus(MAX_REWRITE_LEAD));
-                *told = Told { is_owed: true, ..before };
+                *told = Told { is_owed: true, origin: told.origin, ..before };
             }
         } else if let Some(Kind { repeats: Some(repeats), .. }) = self.kinds.remove(&reference.kind) {
             range = range.hull(&repeats.times());
@@ -527,9 +531,9 @@ impl Reference {
             xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes());
         match self.news {
             News::Run { identity, is_digest: true, .. } => vec![identity],
-            // An event that is written again after a delete request has another time, so it needs the second key. The identity alone
-            // would not do: each subscription counts the messages of a run from 1, so a new one gives a later failure the same identity.
-            News::Run { identity, last_line, .. } => vec![by_time, identity ^ self.kind ^ last_line as u64],
+            // An event that is written again after a delete request has another time. The identity differs between subscriptions
+            // that have told different events of the run before.
+            News::Run { identity, .. } => vec![by_time, identity ^ self.kind],
             News::Late { .. } => vec![by_time],
             _ => Vec::new(),
         }
