@@ -82,6 +82,8 @@ pub(crate) struct Record {
     pub(crate) time: Timestamp,
     /// A hash of all that an event is written for.
     pub(crate) digest: Option<u64>,
+    /// The end of the newest of the run's [intermissions](skald_diagnosis::Job::intermissions) that has been examined.
+    pub(crate) intermission: Option<Timestamp>,
     /// Whether the event may have been erased or superseded.
     #[serde(skip)]
     pub(crate) is_doubted: bool,
@@ -359,7 +361,7 @@ mod tests {
     fn a_waiting_run_is_examined_only_when_its_reports_stop() {
         let interval = Duration::from_secs(10);
         let phase = Phase { status: Status::Waiting, has_ended: false, needs_action: false };
-        let record = Record { phase, time: 1, digest: None, is_doubted: false };
+        let record = Record { phase, time: 1, digest: None, intermission: None, is_doubted: false };
         let mut tracker = Tracker { report_at: 1, records: [(0, record)].into(), ..Tracker::default() };
         tracker.locator.last = Timestamp::default().plus(Duration::from_mins(20));
         assert_eq!(tracker.due_at(interval), tracker.locator.last.plus(MIN_HANG_TIME + interval));
@@ -381,7 +383,7 @@ mod tests {
             late_at: 0,
         };
         for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
-            let record = Record { phase, time: 1, digest: None, is_doubted: false };
+            let record = Record { phase, time: 1, digest: None, intermission: None, is_doubted: false };
             let mut tracker = Tracker { records: [(0, record)].into(), ..Tracker::default() };
             tracker.add_arrival(&repetition, interval, MINUTE);
             assert_eq!(tracker.requested_at.is_some(), phase.has_ended);
@@ -390,7 +392,7 @@ mod tests {
 
     #[test]
     fn only_an_end_that_a_delete_has_changed_is_retold() {
-        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
+        let record = Record { phase: FAILED, time: 110, digest: None, intermission: None, is_doubted: false };
         let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
         tracker.note_delete(200, 300);
 
@@ -402,7 +404,7 @@ mod tests {
 
     #[test]
     fn end_that_no_rule_may_have_seen_is_told_after_a_delete() {
-        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
+        let record = Record { phase: FAILED, time: 110, digest: None, intermission: None, is_doubted: false };
         let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
         tracker.note_delete(105, 300);
         assert!(!tracker.is_retold(None, FAILED, 100));

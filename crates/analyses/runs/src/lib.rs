@@ -294,7 +294,7 @@ impl Request<'_> {
         let Some(locator) = airflow::locators(entry).pop().or(own) else { return Ok(None) };
 
         // Trials that share a stream may overlap.
-        let runs = resolve(&analyzer, &limits, &locator, times).await?;
+        let runs = resolve(&analyzer, &limits, &locator, times, Timestamp::MAX).await?;
         let file = metadata.get(FILENAME).map_or_default(|path| RunFile::new(path).run);
         Ok(runs.into_iter().rev().max_by_key(|run| run.candidate.has_name(&file)))
     }
@@ -354,8 +354,9 @@ impl Request<'_> {
     async fn resolve_all(self, found: &[Found]) -> Result<Vec<Resolved>> {
         let analyzer = self.analyzer.for_skald();
         let limits = self.limits.for_query(&analyzer.tenant);
-        let runs = futures::stream::iter(0..found.len())
-            .map(|index| Box::pin(resolve(&analyzer, &limits, &found[index].locator, self.selection.range)));
+        let runs = futures::stream::iter(0..found.len()).map(|index| {
+            Box::pin(resolve(&analyzer, &limits, &found[index].locator, self.selection.range, Timestamp::MAX))
+        });
         let mut runs: Vec<Resolved> = runs.buffered(MAX_CONCURRENT_DIAGNOSES).try_concat().await?;
 
         // The files of several tasks lead to the same job.

@@ -10,7 +10,7 @@ use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, run_file};
 use skald_diagnosis::paths::short_names;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, Labels, Limits, Matcher, Result, TimeRange, events};
+use skald_model::{Kind, Labels, Limits, Matcher, Result, TimeRange, Timestamp, events};
 use skald_records::origin::Part;
 
 use crate::airflow::{self, Dag};
@@ -42,16 +42,21 @@ pub(crate) struct Resolved {
 }
 
 /// Returns the run of `locator`, or those of its trials that have lines in `active`. Returns none if its lines are gone.
+///
+/// Lines and reports from `until` on are ignored, except for a run of Airflow.
 pub(crate) async fn resolve(
     analyzer: &Analyzer,
     limits: &Limits,
     locator: &Locator,
     active: TimeRange,
+    until: Timestamp,
 ) -> Result<Vec<Resolved>> {
     if identity::is_airflow(&locator.key.by) {
         return Ok(Vec::from_iter(Box::pin(airflow::resolve(analyzer, limits, locator)).await?));
     }
-    let Some((run, labels)) = resolve_whole(analyzer, limits, locator).await? else { return Ok(Vec::new()) };
+    let Some((run, labels)) = resolve_whole(analyzer, limits, locator, until).await? else {
+        return Ok(Vec::new());
+    };
 
     let is_task = run.candidate.dag_run.is_some() || labels.get("dag_id").is_some();
     let by = &run.locator.key.by;
@@ -74,9 +79,11 @@ async fn resolve_whole(
     analyzer: &Analyzer,
     limits: &Limits,
     locator: &Locator,
+    until: Timestamp,
 ) -> Result<Option<(Resolved, Labels)>> {
     let earliest = locator.last.minus(MAX_REACH);
-    let mut range = TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN));
+    let mut range =
+        TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN).min(until));
     let (key, mut whole, labels) = loop {
         let selection = Selection { query: locator.query.clone(), range };
         let mut streams = substreams::list(analyzer, &selection).await?;
@@ -92,7 +99,7 @@ async fn resolve_whole(
         // Lines near an end of the range may go on beyond it.
         let start = if run.extent.first.since(range.start) < MARGIN / 2 { earliest } else { range.start };
         let end = if range.end.since(run.extent.last) < MARGIN / 2 {
-            locator.last.plus(MAX_REACH)
+            locator.last.plus(MAX_REACH).min(until)
         } else {
             range.end
         };

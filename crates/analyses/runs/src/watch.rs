@@ -35,11 +35,14 @@ pub struct Examination {
     pub observed: Option<Timestamp>,
     /// Whether that was in the output of `sacct`.
     pub uses_accounting: bool,
+    /// See [`Job::intermissions`](skald_diagnosis::Job::intermissions).
+    pub intermissions: Vec<TimeRange>,
     /// The labels for its events, if the streams that were read are known.
     pub labels: Option<Labels>,
 }
 
-/// Diagnoses the run of `locator` as of `now`, or each of its trials that has lines from `since` on. Returns none if its lines are gone.
+/// Diagnoses the run of `locator` as of `now`, or each of its trials that has lines in `active`. Lines and reports after `active` are
+/// ignored. Returns none if its lines are gone.
 ///
 /// For a task of Airflow, the result has only the locator of its DAG run, which has an examination of its own.
 ///
@@ -49,16 +52,10 @@ pub async fn examine(
     analyzer: &Analyzer,
     limits: &dyn TenantLimits,
     locator: &Locator,
-    since: Timestamp,
+    active: TimeRange,
     now: Timestamp,
 ) -> Result<Vec<Examination>> {
-    let runs = resolve(
-        analyzer,
-        &limits.for_tenant(&analyzer.tenant),
-        locator,
-        TimeRange::new(since, Timestamp::MAX),
-    )
-    .await?;
+    let runs = resolve(analyzer, &limits.for_tenant(&analyzer.tenant), locator, active, active.end).await?;
     let evaluator = Evaluator::new(analyzer, limits, &runs, now).await?;
 
     let mut examinations = Vec::new();
@@ -133,11 +130,13 @@ impl Examination {
             run.signature.clone_from(fault);
         }
 
+        let job = examined.collected.evidence.job();
         Self {
             locator: Locator { last: self.locator.last.max(run.last.0), ranks: run.ranks, ..self.locator },
             run: abridge(run),
             without_kernel: without_kernel.map(abridge),
-            observed: examined.collected.evidence.job().map(|job| job.observed),
+            observed: job.map(|job| job.observed),
+            intermissions: job.map_or_default(|job| job.intermissions.clone()),
             ..self
         }
     }

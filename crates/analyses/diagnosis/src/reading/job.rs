@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skald_formats::state_report::{REPEAT_INTERVAL, State, StateReport, TERMINATED};
-use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::{TimeRange, Timestamp};
 use skald_records::pattern::Pattern;
 
 use crate::reading::line::Line;
@@ -21,8 +21,6 @@ const MAX_NODES: usize = 16_384;
 const MAX_NODE_NAME_BYTES: usize = 64;
 /// For this long after it was observed, a state is taken to hold still.
 const MAX_STATE_AGE: Duration = REPEAT_INTERVAL.saturating_add(Duration::from_mins(1));
-/// A later job of the same run may be other work and no retry, so the last failure stands for this long, which is enough for its message.
-const MIN_FAILURE_TIME: Duration = Duration::from_mins(1);
 
 /// One name of a host list, with its ranges.
 static HOST_RANGE: Pattern = Pattern::new(r"(?:[^,\[]|\[[^\]]*\])+");
@@ -45,10 +43,14 @@ pub struct Job {
     launch: Option<Timestamp>,
     /// Whether each command, by its ID, still runs.
     pub commands: BTreeMap<String, bool>,
-    /// When each command failed that has been retried since. Its lines until then do not explain the state.
+    /// When each command ended that has been started again since. Its lines until then do not explain the state, even if it has exited
+    /// with 0 after a crash.
     pub(crate) retried: BTreeMap<String, Timestamp>,
     /// How many of those have failed since the last requeue.
     pub(crate) retries: usize,
+    /// The *intermissions*, in which the run may have had an outcome that a later start has replaced, oldest first. Each lasts from the
+    /// failure of a command, or from the end of a job, until the next start. A command that has been retried has none.
+    pub intermissions: Vec<TimeRange>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -81,17 +83,24 @@ impl Job {
     pub fn new(reports: impl IntoIterator<Item = (Timestamp, StateReport)>) -> Option<Self> {
         let mut reports = Vec::from_iter(reports);
         reports.sort();
-        let reused_at = keep_newest_run(&mut reports);
+        let intermissions = find_intermissions(&reports);
+        let reused_at = keep_newest_run(&mut reports).max(keep_newest_job(&mut reports));
         let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
         let launches = Vec::from_iter(launches.map(|(time, _)| *time));
         let mut launch = find_relaunch(&reports, &launches);
         let last_attempt = reports.iter().map(|(_, report)| report.attempt).max()?;
         let mut commands = BTreeMap::new();
         let mut retried = BTreeMap::new();
+        let mut successes = BTreeMap::new();
+        let mut repeated = Vec::new();
         for (time, report) in reports.iter().filter(|(_, report)| is_command(report)) {
             commands.insert(report.command_id.clone(), false);
             if report.state == State::Failed {
                 retried.insert(report.command_id.clone(), (*time, report.attempt));
+            } else if report.state == State::Succeeded {
+                successes.insert(&report.part, (report.command_id.clone(), *time));
+            } else if is_launch(*time, report) {
+                repeated.extend(successes.remove(&report.part));
             }
         }
         let observed = reports.last()?.0;
@@ -146,7 +155,8 @@ impl Job {
             launch,
             commands,
             retries: retried.values().filter(|(_, attempt)| *attempt == last_attempt).count(),
-            retried: retried.into_iter().map(|(id, (time, _))| (id, time)).collect(),
+            retried: retried.into_iter().map(|(id, (time, _))| (id, time)).chain(repeated).collect(),
+            intermissions,
             observed,
             was_followed,
             is_repeated: false,
@@ -326,6 +336,26 @@ fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     if ids.len() > 1 { starts.chain([reports.first()?.0]).min() } else { None }
 }
 
+/// Keeps the reports from the last time that a command of another job started while no command ran. Returns that time, if there was one.
+fn keep_newest_job(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timestamp> {
+    let mut ids = BTreeSet::new();
+    let mut running_until = BTreeMap::new();
+    let mut start = None;
+    for (time, report) in reports.iter().filter(|(_, report)| is_command(report)) {
+        let is_another_job = !ids.is_empty() && !ids.contains(&report.id);
+        if is_another_job && is_launch(*time, report) && running_until.values().all(|until| until <= time) {
+            ids.clear();
+            running_until.clear();
+            start = Some(*time);
+        }
+        ids.insert(&report.id);
+        let until = if report.state == State::Running { time.plus(MAX_STATE_AGE) } else { *time };
+        running_until.insert((&report.part, &report.command_id), until);
+    }
+    reports.retain(|(time, _)| Some(*time) >= start);
+    start
+}
+
 /// Returns `true` for a report that was written as its attempt started, whose `time` is more exact than `start_second`.
 fn is_launch(time: Timestamp, report: &StateReport) -> bool {
     report.state == State::Running && report.start_second == Some(time.div_euclid(SECOND))
@@ -339,6 +369,27 @@ fn find_relaunch(reports: &[(Timestamp, StateReport)], launches: &[Timestamp]) -
         wholes.any(|whole| whole.state.is_final() && whole.start_second.is_some_and(|start| start < last));
     let exact = launches.iter().copied().rfind(|time| time.div_euclid(SECOND) == last);
     has_ended.then(|| exact.unwrap_or(last.saturating_mul(SECOND)))
+}
+
+/// Returns the [`Job::intermissions`] of the sorted `reports`.
+fn find_intermissions(reports: &[(Timestamp, StateReport)]) -> Vec<TimeRange> {
+    let mut restarted = BTreeSet::new();
+    let mut next = None;
+    let mut intermissions = Vec::new();
+    for (time, report) in reports.iter().rev() {
+        if is_launch(*time, report) {
+            restarted.insert(&report.part);
+            next = Some((*time, &report.id));
+        } else if let Some((start, id)) = next
+            && !restarted.contains(&report.part)
+            && (report.state == State::Failed || (report.state.is_final() && *id != report.id))
+        {
+            intermissions.push(TimeRange::new(*time, start));
+            next = None;
+        }
+    }
+    intermissions.reverse();
+    intermissions
 }
 
 /// Returns the latest attempt of the whole run and of each part, by name, and adds the others to `past`. `reports` are sorted.
@@ -471,14 +522,10 @@ fn drop_repeated_commands(attempts: &mut Vec<Attempt>, now: Timestamp) {
         }
     }
 
-    let last_submission = submissions.into_values().max();
-    let failures = attempts.iter().filter(|attempt| attempt.report.state == State::Failed);
-    let last_failure = failures.map(|attempt| ends[&attempt.report.command_id]).max();
+    let last_submission = submissions.values().max();
     let is_retried = |part: &&StateReport| {
-        let end = ends[&part.command_id];
-        let is_held = last_failure == Some(end) && now.since(end) < MIN_FAILURE_TIME;
-        let is_submitted_again = last_submission > Some(end) && !is_held;
-        unfinished.contains(&part.command_id) && (starts.get(&part.part) > Some(&end) || is_submitted_again)
+        let restart = starts.get(&part.part).max(last_submission);
+        unfinished.contains(&part.command_id) && restart > ends.get(&part.command_id)
     };
     let repeated = attempts.iter().map(|attempt| &attempt.report).filter(is_retried);
     let repeated = BTreeSet::from_iter(repeated.map(|part| part.command_id.clone()));

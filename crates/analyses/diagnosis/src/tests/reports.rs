@@ -1,6 +1,7 @@
 //! The platform says whether a run has failed, and its lines say why.
 
 use skald_formats::state_report::{State, StateReport};
+use skald_model::TimeRange;
 
 use super::*;
 use crate::{Job, Run};
@@ -292,23 +293,58 @@ fn a_later_job_of_the_same_run_replaces_the_failure_of_the_one_before() {
 }
 
 #[test]
-fn a_failure_stands_for_a_minute_although_the_next_job_starts_at_once() {
-    let next = launch(&in_other_job(command("b", 0, 11, 0)), 0);
-    for (second, expected) in [(69, State::Failed), (70, State::Running)] {
-        let reports = [command("a", 0, 0, 1), next.clone(), (second * SECOND, next.1.clone())];
-        assert_eq!(Job::new(reports).unwrap().latest().state, expected);
+fn the_next_job_replaces_an_end_at_once() {
+    for first in [State::Failed, State::Cancelled] {
+        for (exit_code, expected) in [(0, State::Succeeded), (3, State::Failed)] {
+            let reports =
+                [ended_as(first, "", command("a", 0, 0, 1)), in_other_job(command("b", 0, 11, exit_code))];
+            let job = Job::new(reports).unwrap();
+            assert_eq!((job.latest().state, job.latest().exit_code), (expected, Some(exit_code)));
+        }
+    }
+}
+
+/// Returns `ends`, each after the report of its launch.
+fn with_launches<const N: usize>(ends: [(i64, StateReport); N]) -> Vec<(i64, StateReport)> {
+    ends.into_iter().flat_map(|end| [launch(&end, 0), end]).collect()
+}
+
+#[test]
+fn another_job_begins_a_new_run_only_if_no_command_runs() {
+    for (start, expected) in [(9, None), (11, Some(11 * SECOND))] {
+        let job = Job::new(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, start, 0))]));
+        assert_eq!(job.unwrap().reused_at, expected);
     }
 }
 
 #[test]
-fn the_next_job_replaces_a_cancelled_one_at_once_and_a_failed_one_when_it_fails_too() {
-    for (first, exit_code, expected) in
-        [(State::Failed, 3, State::Failed), (State::Cancelled, 0, State::Succeeded)]
-    {
-        let reports =
-            [ended_as(first, "", command("a", 0, 0, 1)), in_other_job(command("b", 0, 11, exit_code))];
-        let job = Job::new(reports).unwrap();
-        assert_eq!((job.latest().state, job.latest().exit_code), (expected, Some(exit_code)));
+fn an_earlier_job_that_starts_again_replaces_a_failure() {
+    let again = launched_as("a-2", command("a", 0, 40, 3));
+    let job = Job::new(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, 20, 1)), again]));
+    assert_eq!(job.unwrap().latest().exit_code, Some(3));
+}
+
+#[test]
+fn a_retry_mends_a_crash_after_which_the_command_exited_with_0() {
+    let mut log = Log::default();
+    log.fail(9.0, "").by("a").line(21.0, "", "step=1 loss=0.5").by("next");
+    for (name, expected) in [("a", "succeeded"), ("b", "failed code: ")] {
+        let reports = with_launches([command("a", 0, 0, 0), launched_as("next", command(name, 0, 20, 0))]);
+        assert_run(&log.reported(&reports, 35), expected);
+    }
+}
+
+#[test]
+fn an_intermission_follows_a_failure_or_a_job_unless_the_command_is_retried() {
+    let intermission = TimeRange::new(10 * SECOND, 20 * SECOND);
+    for (exit_code, next, expected) in [
+        (1, command("b", 0, 20, 0), Some(intermission)),
+        (1, launched_as("a-2", command("a", 0, 20, 0)), None),
+        (0, command("b", 0, 20, 0), None),
+        (0, in_other_job(command("b", 0, 20, 0)), Some(intermission)),
+    ] {
+        let job = Job::new(with_launches([command("a", 0, 0, exit_code), next])).unwrap();
+        assert_eq!(job.intermissions, Vec::from_iter(expected));
     }
 }
 

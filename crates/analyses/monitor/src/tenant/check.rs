@@ -8,9 +8,9 @@ use skald_diagnosis::identity::is_airflow;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
-use skald_runs::MAX_REACH;
 use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
 use skald_runs::watch::{self, Examination};
+use skald_runs::{Locator, MAX_REACH};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Tenant;
@@ -28,18 +28,18 @@ const RECONNECTION: u32 = 30;
 const OLD_TRIAL: Duration = Duration::from_hours(1);
 /// The events of a run that has ended are at most this much newer than its last line.
 const MAX_EVENT_DELAY: Duration = Duration::from_hours(7 * 24);
+/// Bounds the work of one check. Only a script that starts several jobs a second has more.
+const MAX_INTERMISSIONS: usize = 100;
 
 impl Tenant {
     /// Examines a run, and writes an event if its state has changed. After an error, the run is still due.
     pub(super) async fn check(&mut self, tracker: &mut Tracker) -> Result<()> {
         let analyzer = self.analyzer()?;
         let interval = self.context.interval;
-        let limits = self.context.services.limits.clone();
         let now = self.now();
-        self.context.metrics.examinations.inc();
-        let own_time = tracker.own_time(now);
+        let active = TimeRange::new(tracker.since, Timestamp::MAX);
         let mut examinations =
-            Box::pin(watch::examine(&analyzer, &*limits, &tracker.locator, tracker.since, own_time)).await?;
+            self.examine(&analyzer, &tracker.locator, active, tracker.own_time(now)).await?;
 
         // The lines of a task may explain its DAG run, which has a tracker of its own.
         let is_foreign = |examination: &mut Examination| {
@@ -59,7 +59,7 @@ impl Tenant {
         for examination in &examinations {
             let Examination { run, locator, .. } = examination;
             let mut state = State { run, phase: Phase::new(examination, tracker.own_time(now)) };
-            let record = tracker.records.get(&trial(examination)).copied();
+            let mut record = tracker.records.get(&trial(examination)).copied();
             // What keeps a run from starting is over only when it starts.
             state.phase.needs_action |= state.phase.status == Status::Waiting
                 && record.is_some_and(|record| record.phase.needs_action);
@@ -95,12 +95,13 @@ impl Tenant {
             {
                 novelty = Novelty::History;
             }
-            let time = self.record(&analyzer, examination, state, record, novelty).await?;
-            tracker.records.insert(
-                trial(examination),
-                Record { phase: state.phase, time, digest: Some(state.digest()), is_doubted: false },
-            );
-            needs_second_look |= time >= now && state.phase.status == Status::Failed && !run.nodes.is_empty();
+            if novelty == Novelty::News {
+                record = self.record_missed_failures(&analyzer, examination, record).await?;
+            }
+            let record = self.record(&analyzer, examination, state, record, novelty).await?;
+            tracker.records.insert(trial(examination), record);
+            needs_second_look |=
+                record.time >= now && state.phase.status == Status::Failed && !run.nodes.is_empty();
             // Nothing announces that a DAG file imports again.
             needs_second_look |= locator.key.by == DAG_FILE
                 && run.is_incident()
@@ -118,7 +119,48 @@ impl Tenant {
         Ok(())
     }
 
-    /// Writes what the stored events of the run lack, and returns the time of its latest event.
+    async fn examine(
+        &self,
+        analyzer: &Analyzer,
+        locator: &Locator,
+        active: TimeRange,
+        now: Timestamp,
+    ) -> Result<Vec<Examination>> {
+        self.context.metrics.examinations.inc();
+        Box::pin(watch::examine(analyzer, &*self.context.services.limits, locator, active, now)).await
+    }
+
+    /// Writes the events of the failures that came and went between two examinations, as when a script starts its next trial at once.
+    async fn record_missed_failures(
+        &mut self,
+        analyzer: &Analyzer,
+        examination: &Examination,
+        mut record: Option<Record>,
+    ) -> Result<Option<Record>> {
+        let Examination { locator, intermissions, .. } = examination;
+        let mut examined = record.and_then(|record| record.intermission);
+        if intermissions.last().map(|last| last.end) <= examined {
+            return Ok(record);
+        }
+
+        // After a restart, the events know more than the record.
+        if let Some(stored) = self.latest_event(analyzer, locator, Novelty::News).await?
+            && record.is_none_or(|record| record.time < stored.time)
+        {
+            examined = Some(stored.time);
+        }
+        for range in intermissions.iter().filter(|range| Some(range.end) > examined).take(MAX_INTERMISSIONS) {
+            for past in self.examine(analyzer, locator, *range, range.end).await? {
+                let state = State { run: &past.run, phase: Phase::new(&past, range.end) };
+                if state.phase.has_ended && state.phase.is_incident() && past.locator.key == locator.key {
+                    record = Some(self.record(analyzer, &past, state, record, Novelty::News).await?);
+                }
+            }
+        }
+        Ok(record)
+    }
+
+    /// Writes what the stored events of the run lack, and returns its new record.
     async fn record(
         &mut self,
         analyzer: &Analyzer,
@@ -126,26 +168,21 @@ impl Tenant {
         state: State<'_>,
         record: Option<Record>,
         novelty: Novelty,
-    ) -> Result<Timestamp> {
+    ) -> Result<Record> {
         let locator = &examination.locator;
         let now = self.now();
         let news_time = (novelty == Novelty::News).then_some(now);
         let is_fresh = |time: Timestamp| state.phase.has_ended || now.since(time) < STATUS_INTERVAL;
-        if let Some(record) = record.filter(|record| {
-            !record.is_doubted && record.digest == Some(state.digest()) && is_fresh(record.time)
-        }) {
-            return Ok(record.time);
+        let intermission = examination.intermissions.last().map(|last| last.end);
+        let digest = Some(state.digest());
+        let new_record = |time| Record { phase: state.phase, time, digest, intermission, is_doubted: false };
+        if let Some(record) =
+            record.filter(|record| !record.is_doubted && record.digest == digest && is_fresh(record.time))
+        {
+            return Ok(new_record(record.time));
         }
 
-        let latest = now.max(locator.last).plus(STATUS_INTERVAL);
-        let end = if news_time.is_some() { latest } else { latest.min(locator.last.plus(MAX_EVENT_DELAY)) };
-        let stored = RunEvent::latest(
-            analyzer,
-            &locator.key,
-            TimeRange::new(locator.first.max(end.minus(MAX_REACH)), end),
-        )
-        .await?;
-
+        let stored = self.latest_event(analyzer, locator, novelty).await?;
         // An event that a delete request has erased keeps its time, so that it is not told twice.
         let erased = record.filter(|record| {
             record.phase == state.phase && stored.as_ref().is_none_or(|stored| stored.time < record.time)
@@ -159,7 +196,7 @@ impl Tenant {
             novelty,
         );
         // The run has gone on since an erased interruption, so its last line does not date that.
-        if let Some(record) = erased.filter(|record| record.digest == Some(state.digest()))
+        if let Some(record) = erased.filter(|record| record.digest == digest)
             && let Some(event) = events.last_mut().filter(|event| event.kind == EventKind::Interrupted)
             && now.since(record.time) > self.context.interval * INTERVALS_UNTIL_SEEN
         {
@@ -182,7 +219,21 @@ impl Tenant {
         }
 
         self.write_events(analyzer, examination, &events).await?;
-        Ok(time)
+        Ok(new_record(time))
+    }
+
+    async fn latest_event(
+        &self,
+        analyzer: &Analyzer,
+        locator: &Locator,
+        novelty: Novelty,
+    ) -> Result<Option<RunEvent>> {
+        let mut end = self.now().max(locator.last).plus(STATUS_INTERVAL);
+        if novelty != Novelty::News {
+            end = end.min(locator.last.plus(MAX_EVENT_DELAY));
+        }
+        RunEvent::latest(analyzer, &locator.key, TimeRange::new(locator.first.max(end.minus(MAX_REACH)), end))
+            .await
     }
 
     async fn write_events(

@@ -116,6 +116,74 @@ fn a_command_is_followed_until_it_is_killed() {
 }
 
 #[test]
+fn a_crash_is_sent_although_the_next_command_under_its_name_succeeds() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+    let address = format!("--addr=http://{}", server.address());
+    for seed in ["3", "0"] {
+        let mut push = skald(&["push", &address, "--label=job_id=7", "--exec", "sh", "-c", "exit $SEED"]);
+        push.env("SEED", seed).output().unwrap();
+    }
+
+    webhook.wait_for_text("exited with code 3");
+    let has_succeeded = || server.events("7").last().is_some_and(|event| event == "ended succeeded");
+    poll_until(has_succeeded, || format!("{:?}", server.events("7")));
+}
+
+/// Returns a push with all lines and reports of run 7, whose `launches` take a second each. A launch has the second of its start, the
+/// name of its command, and whether it crashes.
+fn launches(origin: i64, launches: &[(i64, &str, bool)]) -> String {
+    let mut streams = Vec::new();
+    for &(second, name, crashes) in launches {
+        let start = origin + second * SECOND;
+        let command_id = format!("{name}-{second}");
+        let report = |time: i64, state: &str| {
+            let report = json!({
+                "id": name, "part": name, "command_id": command_id, "state": state, "start_second": start / SECOND,
+            });
+            [time.to_string(), report.to_string()]
+        };
+        let reports =
+            [report(start, "running"), report(start + SECOND, if crashes { "failed" } else { "succeeded" })];
+        streams.push(json!({ "stream": { "job_id": "7", "stream": "run_state" }, "values": reports }));
+
+        let error = format!("KeyError: '{name}'");
+        let lines = if crashes { vec![CRASH[0], CRASH[1], &error] } else { vec!["step=1 loss=0.5"] };
+        let lines =
+            Vec::from_iter((start + 1..).zip(lines).map(|(time, line)| json!([time.to_string(), line])));
+        streams.push(json!({ "stream": { "job_id": "7", "command_id": command_id }, "values": lines }));
+    }
+    json!({ "streams": streams }).to_string()
+}
+
+#[test]
+fn each_failure_between_two_examinations_is_recorded_once_with_its_cause() {
+    let (dir, server) = Server::start_temp(&[FAST]);
+    let push = |server: &Server, body: &str| {
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", body).0, 204);
+    };
+    // The crash of `d` is retried, and so is no failure.
+    let origin = now() - 2 * MINUTE;
+    let script = [(0, "a", true), (2, "b", true), (4, "c", true), (6, "d", true), (8, "d", false)];
+    push(&server, &launches(origin, &script));
+    let mut expected =
+        vec!["started running", "ended failed", "ended failed", "ended failed", "ended succeeded"];
+    server.wait_for_events("7", &expected);
+
+    let lines =
+        server.export_lines(&[("query", r#"{__event__="run"} |= `"status":"failed"`"#), ("since", "1h")]);
+    for (line, name) in lines.iter().zip(["a", "b", "c"]) {
+        assert_contains(line, &[&format!(r#""cause":"KeyError: '{name}'""#)]);
+    }
+
+    server.kill();
+    let server = Server::start(dir.path(), &[FAST]);
+    push(&server, &launches(origin, &[(40, "e", false)]));
+    expected.push("ended succeeded");
+    server.wait_for_events("7", &expected);
+}
+
+#[test]
 fn a_command_that_cannot_start_has_failed() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let address = format!("--addr=http://{}", server.address());

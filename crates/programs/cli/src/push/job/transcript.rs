@@ -35,21 +35,25 @@ impl Transcript {
         report_labels.set(state_report::LABEL, state_report::LABEL_VALUE);
 
         // The user's own labels can name the run and the rank, too.
-        let id = match labels.get("job_id") {
-            // The run may go on in another job, whose commands then replace those of this one.
-            Some(own) if identity.is_nested && own != identity.report.id => identity.submission,
-            own => own.map_or(identity.report.id.clone(), str::to_owned),
-        };
+        let own_name = labels.get("job_id").filter(|own| *own != identity.report.id);
         let hash = identity.retry_hash;
         let rank = labels.get("rank");
         let task = labels.get("task");
+        let has_peers = rank.or(task).is_some();
         let part = match (rank, task) {
             (Some(rank), _) => format!("rank {rank} of {hash:x}"),
             (None, Some(task)) => format!("command {hash:x} of task {task}"),
-            (None, None) if identity.is_nested => format!("command {hash:x}"),
+            (None, None) if identity.is_nested || own_name.is_some() => format!("command {hash:x}"),
             (None, None) => String::new(),
         };
-        let has_peers = rank.or(task).is_some();
+        // A named run may go on in another job, whose commands then replace those of this one.
+        let id = match own_name {
+            None => identity.report.id.clone(),
+            Some(_) if identity.is_nested => identity.submission,
+            Some(own) if has_peers => own.to_owned(),
+            // Without a scheduler, each command is a job of its own.
+            Some(_) => format!("{hash:x}"),
+        };
         let mut report = StateReport {
             id,
             has_peers,
@@ -266,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_run_that_the_user_names_keeps_the_id_of_its_job() {
-        for (job_id, is_nested, expected) in [("mine", true, "5"), ("7", true, "7"), ("mine", false, "mine")]
+        for (job_id, is_nested, expected) in [("mine", true, "5"), ("7", true, "7"), ("mine", false, "feed")]
         {
             assert_eq!(last_report(&[("job_id", job_id)], is_nested, vec![]).id, expected);
         }
@@ -278,6 +282,7 @@ mod tests {
         for (labels, is_nested, expected) in [
             (&[][..], false, ("", "", false, None)),
             (&[], true, ("command feed", &lone, false, None)),
+            (&[("job_id", "mine")], false, ("command feed", &lone, false, None)),
             (&[("command_id", "lr-3")], true, ("command feed", "lr-3", false, None)),
             (&[("task", "3")], false, ("command feed of task 3", "c0de-2", true, None)),
             (&[("rank", "3")], false, ("rank 3 of feed", "c0de-2", true, Some(3))),
