@@ -93,7 +93,8 @@ impl Subscription {
 pub(crate) fn built_in_group() -> RuleGroup {
     let rule = Rule {
         alert: "Problems of runs".to_owned(),
-        expr: r#"{__event__="run"} |= `"incident":`"#.to_owned(),
+        // A run that is restarted at once never counts as failed, so a crash loop is told from its tenth restart on.
+        expr: r#"{__event__="run"} |~ `"incident":|"event":"interrupted".*"restarts":\d\d`"#.to_owned(),
         annotations: [(ANNOTATION.to_owned(), "all".to_owned())].into(),
         ..Rule::default()
     };

@@ -184,6 +184,24 @@ fn each_failure_between_two_examinations_is_recorded_once_with_its_cause() {
 }
 
 #[test]
+fn a_crash_loop_is_sent_at_its_tenth_restart() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+    let origin = now() - MINUTE;
+    let crashes = Vec::from_iter((0..10).map(|attempt| (2 * attempt, "a", true)));
+    let mut body: Value = serde_json::from_str(&launches(origin, &crashes)).unwrap();
+
+    let start = origin + 20 * SECOND;
+    let report = json!({ "id": "a", "part": "a", "command_id": "last", "state": "running", "start_second": start / SECOND });
+    let reports = body["streams"][0]["values"].as_array_mut().unwrap();
+    reports.push(json!([start.to_string(), report.to_string()]));
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body.to_string()).0, 204);
+
+    webhook.wait_for_text("Restarts: 10");
+    assert_eq!(server.events("7"), ["started running", "interrupted running"]);
+}
+
+#[test]
 fn a_command_that_cannot_start_has_failed() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let address = format!("--addr=http://{}", server.address());

@@ -311,6 +311,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
 
     let facts = [
         ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
+        ("Restarts: ", is_restart.then(|| run.restarts.to_string())),
         ("Verdict: ", run.describe_verdict()),
         ("", run.next.seen.map(|seen| seen.to_string())),
         // The cause of a run that cannot start already has the platform's words.
