@@ -294,7 +294,7 @@ fn parse_after_logql(text: &str) -> Option<Result<Search>> {
     splits.find_map(|(before, after)| {
         let base = parse_log_query(before)?;
         let after = after.trim();
-        let after = after.strip_prefix("AND ").unwrap_or(after);
+        let after = after.trim_prefix("AND ");
         let conjuncts = syntax::parse(after);
         Some(conjuncts.map(|conjuncts| Search {
             base,

@@ -231,10 +231,10 @@ fn modify(value: String, modifier: &str) -> Option<String> {
         [b',', b',', ..] => value.to_lowercase(),
         [b',', ..] => map_first_char(&value, |c| c.to_lowercase().collect()),
         [b':', ..] => substring(&value, &modifier[1..]),
-        [b'#', b'#', ..] => value.strip_prefix(&modifier[2..]).unwrap_or(&value).to_owned(),
-        [b'#', ..] => value.strip_prefix(&modifier[1..]).unwrap_or(&value).to_owned(),
-        [b'%', b'%', ..] => value.strip_suffix(&modifier[2..]).unwrap_or(&value).to_owned(),
-        [b'%', ..] => value.strip_suffix(&modifier[1..]).unwrap_or(&value).to_owned(),
+        [b'#', b'#', ..] => value.trim_prefix(&modifier[2..]).to_owned(),
+        [b'#', ..] => value.trim_prefix(&modifier[1..]).to_owned(),
+        [b'%', b'%', ..] => value.trim_suffix(&modifier[2..]).to_owned(),
+        [b'%', ..] => value.trim_suffix(&modifier[1..]).to_owned(),
         [b'/', b'/', ..] => {
             let (from, to) = modifier[2..].split_once('/').unwrap_or((&modifier[2..], ""));
             if from.is_empty() { value } else { value.replace(from, to) }

@@ -47,7 +47,7 @@ fn parse_relative(text: &str, now: i64) -> Option<i64> {
 }
 
 fn parse_unix_integer(text: &str) -> Option<i64> {
-    let digits = text.strip_prefix('-').unwrap_or(text);
+    let digits = text.trim_prefix('-');
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }

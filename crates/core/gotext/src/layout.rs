@@ -337,7 +337,7 @@ impl Components {
             Element::ZeroMonth => self.month = parse_digits(rest, 2..=2)?,
             Element::Day => self.day = parse_digits(rest, 1..=2)?,
             Element::UnderDay => {
-                *rest = rest.strip_prefix(' ').unwrap_or(rest);
+                *rest = rest.trim_prefix(' ');
                 self.day = parse_digits(rest, 1..=2)?;
             }
             Element::ZeroDay => self.day = parse_digits(rest, 2..=2)?,

@@ -149,7 +149,7 @@ pub fn format_prometheus_duration(nanos: i64) -> String {
 /// Returns Go's error message if the duration is invalid or out of range.
 pub fn parse_go_duration(text: &str) -> Result<i64, ParseUnitError> {
     let invalid = || ParseUnitError::InvalidGoDuration(text.to_owned());
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let mut rest = text.trim_prefix(['+', '-']);
     if rest == "0" {
         return Ok(0);
     }
@@ -317,7 +317,7 @@ pub fn format_bytes(bytes: u64) -> String {
 
 /// Parses an integer with an optional base prefix (`0x`, `0b`, `0o`, `0`), like Go's `ParseInt` with base 0.
 pub fn parse_go_int(text: &str) -> Option<i64> {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
+    let unsigned = text.trim_prefix(['+', '-']).to_ascii_lowercase();
     let (base, body) = match unsigned.as_bytes() {
         [b'0', b'x', ..] => (16, &unsigned[2..]),
         [b'0', b'b', ..] => (2, &unsigned[2..]),
@@ -339,7 +339,7 @@ pub fn parse_go_int(text: &str) -> Option<i64> {
 /// Returns Go's error message if the number is invalid or out of range.
 pub fn parse_go_float(text: &str) -> Result<f64, ParseUnitError> {
     let invalid = || ParseUnitError::InvalidFloat(text.to_owned());
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['+', '-']);
     let lower = unsigned.to_ascii_lowercase();
 
     let value = match lower.as_str() {

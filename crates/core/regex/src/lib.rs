@@ -145,7 +145,7 @@ impl Regex {
 
 /// Removes a leading `name` or `{name}` from `rest`, and returns the name.
 fn take_group_name<'t>(rest: &mut &'t str) -> Option<&'t str> {
-    let body = rest.strip_prefix('{').unwrap_or(rest);
+    let body = rest.trim_prefix('{');
     let (name, after) = body.split_at(name_len(body));
     if name.is_empty() {
         return None;

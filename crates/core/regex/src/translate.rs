@@ -531,7 +531,7 @@ impl UnicodeClass {
 
         // The two ways to negate a class cancel each other.
         let is_negated = text.starts_with("\\P") != name.starts_with('^');
-        let name = name.strip_prefix('^').unwrap_or(name);
+        let name = name.trim_prefix('^');
         let translated = if is_negated { format!("\\P{{{name}}}") } else { format!("\\p{{{name}}}") };
 
         let hir =

@@ -26,7 +26,7 @@ pub(crate) fn parse_seed(input: &str, default_port: u16) -> anyhow::Result<Strin
         );
     }
 
-    let host = input.strip_prefix("dns+").unwrap_or(input);
+    let host = input.trim_prefix("dns+");
     if host.is_empty() || host.contains(['/', ' ']) {
         bail!("invalid address {input:?}: expected host:port");
     }

@@ -66,7 +66,7 @@ impl ConfigFile {
         let text = error.to_string();
 
         let lines = text.lines().map(|line| {
-            let message = line.strip_prefix(&prefix).unwrap_or(line);
+            let message = line.trim_prefix(&prefix);
             match self.find_key(message) {
                 Some(key) if line.starts_with(&prefix) || !is_overridden(&key.path.join(".")) => {
                     format!("{prefix}line {}: {message}", key.line)

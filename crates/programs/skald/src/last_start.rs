@@ -52,7 +52,7 @@ impl Location {
 
         let directory = stores::absolute_path(&directory);
         let data = stores::absolute_path(&config.common.path_prefix);
-        Self::Directory(directory.strip_prefix(data).unwrap_or(&directory).to_owned())
+        Self::Directory(directory.trim_prefix(data).to_owned())
     }
 }
 

@@ -41,6 +41,6 @@ fn severity(name: &str, value: &str) -> Option<usize> {
         return None;
     }
     let value = value.to_ascii_lowercase();
-    let singular = value.strip_suffix('s').unwrap_or(&value);
+    let singular = value.trim_suffix('s');
     LEVELS.iter().position(|spellings| spellings.contains(&singular))
 }

@@ -564,7 +564,7 @@ fn split_regex(text: &str) -> Option<(&str, &str)> {
     let mut ends = inner.match_indices('/').map(|(at, _)| (&inner[..at], &inner[at + 1..]));
     let (pattern, rest) = ends.find_map(|(pattern, rest)| {
         // The flag that other tools need to ignore case.
-        let rest = rest.strip_prefix('i').unwrap_or(rest);
+        let rest = rest.trim_prefix('i');
         (is_word_end(rest) && !pattern.ends_with('\\')).then_some((pattern, rest))
     })?;
 

@@ -423,7 +423,7 @@ fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
     let (_, rest) = wrapped_number(value.trim_ascii_start(), Syntax::Assignment)?;
 
     // A unit may follow the number.
-    let rest = rest.strip_prefix(b" ").unwrap_or(rest);
+    let rest = rest.trim_prefix(b" ");
     let has_separator_after =
         match rest.iter().skip_while(|byte| byte.is_ascii_alphabetic()).find(|byte| **byte != b' ') {
             None | Some(b'"') => false,
@@ -535,7 +535,7 @@ fn number(text: &[u8]) -> Option<(Number, &[u8])> {
         return None;
     }
     let number = Number { value: apply_unit(value, unit), total };
-    Some((number, rest.strip_prefix(b"%").unwrap_or(rest)))
+    Some((number, rest.trim_prefix(b"%")))
 }
 
 /// Returns the length of a number such as `-1,234.5e-6` at the start of `text`.

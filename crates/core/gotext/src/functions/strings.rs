@@ -56,11 +56,11 @@ pub(super) fn replace(
 }
 
 pub(super) fn trim_prefix<'a>(text: &str, prefix: &str) -> Value<'a> {
-    Value::text(text.strip_prefix(prefix).unwrap_or(text).to_owned())
+    Value::text(text.trim_prefix(prefix).to_owned())
 }
 
 pub(super) fn trim_suffix<'a>(text: &str, suffix: &str) -> Value<'a> {
-    Value::text(text.strip_suffix(suffix).unwrap_or(text).to_owned())
+    Value::text(text.trim_suffix(suffix).to_owned())
 }
 
 /// The ends of a string to trim.

@@ -56,7 +56,7 @@ pub(crate) fn atoi(text: &str) -> Result<i64, ParseError> {
 
 /// `function` is the function of `strconv` that Loki calls, which the error names.
 fn parse_int(text: &str, function: &str) -> Result<i64, ParseError> {
-    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let digits = text.trim_prefix(['+', '-']);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(ParseError(format!("strconv.{function}: parsing {}: invalid syntax", quoted(text))));
     }

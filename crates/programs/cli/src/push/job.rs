@@ -50,7 +50,7 @@ const MIN_THREADS_LEFT: usize = 32;
 
 /// Runs the command of `args` and exits as it does. Returns if there is none.
 pub(crate) fn supervise(args: &Args, configure_process: fn()) {
-    let words = args.input.exec.strip_prefix(&["--".into()]).unwrap_or(&args.input.exec);
+    let words = args.input.exec.trim_prefix(&["--".into()]);
     let Some((program, arguments)) = words.split_first() else { return };
 
     let mut command = Command::new(program);

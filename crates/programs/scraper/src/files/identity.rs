@@ -151,7 +151,7 @@ impl Fingerprint {
         self.first_line = first_line_hash(bytes);
         let text = &bytes[..memmem::find(bytes, b"\0\0").unwrap_or(bytes.len())];
         // A single NUL byte at the edge of the window may belong to a hole, too.
-        self.head = Checksum::new(text.strip_suffix(b"\0").unwrap_or(text));
+        self.head = Checksum::new(text.trim_suffix(b"\0"));
     }
 
     /// Moves the tail to `offset`. `before` is the content that ends there.
@@ -159,7 +159,7 @@ impl Fingerprint {
         let window = &before[before.len().saturating_sub(WINDOW_BYTES)..];
         let text = &window[memmem::rfind(window, b"\0\0").map_or(0, |hole| hole + 2)..];
         self.offset = offset;
-        self.tail = Checksum::new(text.strip_prefix(b"\0").unwrap_or(text));
+        self.tail = Checksum::new(text.trim_prefix(b"\0"));
     }
 
     /// Returns `true` if the fingerprint covers no bytes, and thus says nothing about a file.

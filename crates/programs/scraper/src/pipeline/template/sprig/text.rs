@@ -147,7 +147,7 @@ fn wrap(input: &str, width: i64, long_words: LongWords) -> Vec<&str> {
         });
         let Some(end) = end else { break };
         lines.push(&rest[..end]);
-        rest = rest[end..].strip_prefix(' ').unwrap_or(&rest[end..]);
+        rest = rest[end..].trim_prefix(' ');
     }
     lines.push(rest);
     lines
