@@ -211,7 +211,7 @@ fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, Set
     if !inline.is_empty() {
         return Ok(Some(Pem::inline(&setting, inline.into())));
     }
-    if file.as_os_str().is_empty() {
+    if file.is_empty() {
         return Ok(None);
     }
     Ok(Some(Pem::read(&format!("{setting}_file"), file)?))

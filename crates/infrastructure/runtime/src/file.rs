@@ -18,7 +18,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(temp_path, path)?;
 
     match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
+        Some(dir) if !dir.is_empty() => sync_dir(dir),
         _ => sync_dir(Path::new(".")),
     }
 }

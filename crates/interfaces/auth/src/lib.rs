@@ -87,7 +87,7 @@ skald_config::with_defaults! {
 impl AuthConfig {
     /// Returns `true` if requests need credentials.
     pub fn is_enabled(&self) -> bool {
-        !self.file.as_os_str().is_empty() || self.oidc.is_enabled()
+        !self.file.is_empty() || self.oidc.is_enabled()
     }
 }
 

@@ -266,7 +266,7 @@ impl Provider {
 
 fn read_client_secret(config: &OidcConfig) -> anyhow::Result<Secret> {
     let file = &config.client_secret_file;
-    if file.as_os_str().is_empty() {
+    if file.is_empty() {
         return Ok(config.client_secret.clone());
     }
 

@@ -57,7 +57,7 @@ impl FileSource for UsersFile {
     }
 
     fn read(&self) -> anyhow::Result<String> {
-        if self.path.as_os_str().is_empty() {
+        if self.path.is_empty() {
             return Ok("{}".to_owned());
         }
         std::fs::read_to_string(&self.path)

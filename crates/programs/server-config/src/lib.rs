@@ -175,7 +175,7 @@ impl Config {
             (&mut self.chunk_store_config.chunk_cache_config.disk_cache.directory, "cache"),
             (&mut self.common.storage.filesystem.chunks_directory, "tables"),
         ] {
-            if dir.as_os_str().is_empty() {
+            if dir.is_empty() {
                 *dir = prefix.join(name);
             }
         }

@@ -242,7 +242,7 @@ impl Storage {
 
     /// Returns true if a bucket or a directory is configured.
     pub(crate) fn is_configured(&self) -> bool {
-        !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.configured_buckets().is_empty()
+        !self.filesystem.chunks_directory.is_empty() || !self.configured_buckets().is_empty()
     }
 
     /// Checks that the settings select one usable store. `key` is the path of this section.
@@ -722,7 +722,7 @@ impl RulerStorage {
     /// Returns the directory of the rule files, if one is configured.
     pub fn local_directory(&self) -> Option<&Path> {
         let directory = &self.local.directory;
-        if directory.as_os_str().is_empty() { None } else { Some(directory) }
+        if directory.is_empty() { None } else { Some(directory) }
     }
 
     /// Returns the dedicated rule store, if one is configured.

@@ -34,7 +34,7 @@ pub(crate) struct Keys(Vec<hmac::Key>);
 impl Keys {
     /// Loads a file with one key per line. An empty path yields no keys.
     pub(crate) fn load(file: &Path) -> anyhow::Result<Self> {
-        if file.as_os_str().is_empty() {
+        if file.is_empty() {
             return Ok(Self::default());
         }
 

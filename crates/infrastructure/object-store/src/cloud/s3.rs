@@ -264,7 +264,7 @@ impl Sources<'_> {
         let options = client_options().with_allow_invalid_certificates(tls.insecure_skip_verify);
 
         let bundle = self.environment.get("AWS_CA_BUNDLE").or(self.profile_setting("ca_bundle"));
-        let certificates = if !tls.ca_file.as_os_str().is_empty() {
+        let certificates = if !tls.ca_file.is_empty() {
             read_certificates("s3.http_config.ca_file", &tls.ca_file)?
         } else if let Some(bundle) = bundle {
             read_certificates("AWS_CA_BUNDLE", Path::new(bundle))?

@@ -52,8 +52,8 @@ impl ClientTlsConfig {
         }
         self.server_name(section)?;
 
-        let has_certificate = !self.tls_cert_path.as_os_str().is_empty();
-        let has_key = !self.tls_key_path.as_os_str().is_empty();
+        let has_certificate = !self.tls_cert_path.is_empty();
+        let has_key = !self.tls_key_path.is_empty();
         if has_certificate == has_key {
             return Ok(());
         }
@@ -132,7 +132,7 @@ struct ClientTlsSource {
 impl ClientTlsSource {
     /// Reads the file that the setting `key` names, unless it is unset.
     fn read_if_set(&self, key: &str, file: &Path) -> Result<Option<Pem>, TlsError> {
-        if file.as_os_str().is_empty() {
+        if file.is_empty() {
             return Ok(None);
         }
         Pem::read(&format!("{}.{key}", self.section), file).map(Some)

@@ -85,14 +85,14 @@ impl ServerTlsConfig {
         }
 
         for (key, file) in [("cert_file", cert_file), ("key_file", key_file)] {
-            if file.as_os_str().is_empty() {
+            if file.is_empty() {
                 return Err(TlsError(format!(
                     "{section}.{key} is not set; TLS requires a certificate and a key"
                 )));
             }
         }
 
-        let has_client_ca = !client_ca_file.as_os_str().is_empty();
+        let has_client_ca = !client_ca_file.is_empty();
         let reason = match client_auth_type {
             ClientAuth::RequestClientCert | ClientAuth::RequireAnyClientCert => {
                 "does not verify client certificates; use VerifyClientCertIfGiven or RequireAndVerifyClientCert"
@@ -214,7 +214,7 @@ impl FileSource for ServerTlsSource {
 
     fn read(&self) -> Result<PemFiles, TlsError> {
         let ServerTlsConfig { cert_file, key_file, client_auth_type: _, client_ca_file } = &self.config;
-        let client_ca = if client_ca_file.as_os_str().is_empty() {
+        let client_ca = if client_ca_file.is_empty() {
             None
         } else {
             Some(self.read_pem("client_ca_file", client_ca_file)?)

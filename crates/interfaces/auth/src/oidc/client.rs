@@ -83,7 +83,7 @@ fn parse_endpoint(config: &OidcConfig, name: &str, url: &str) -> anyhow::Result<
 /// Creates the client for all requests to the provider.
 pub(super) fn build(config: &OidcConfig) -> anyhow::Result<reqwest::Client> {
     let mut roots = system_roots();
-    if !config.ca_file.as_os_str().is_empty() {
+    if !config.ca_file.is_empty() {
         roots.roots.clear();
         Pem::read("auth.oidc.ca_file", &config.ca_file)?.add_to(&mut roots)?;
     }

@@ -104,7 +104,7 @@ impl OidcConfig {
             bail!("auth.oidc.audiences must not contain an empty string");
         }
 
-        if !self.client_secret.is_empty() && !self.client_secret_file.as_os_str().is_empty() {
+        if !self.client_secret.is_empty() && !self.client_secret_file.is_empty() {
             bail!("auth.oidc.client_secret and auth.oidc.client_secret_file are mutually exclusive");
         }
         if !self.redirect_url.is_empty() && parse_redirect_url(&self.redirect_url).is_none() {

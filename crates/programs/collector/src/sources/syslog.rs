@@ -104,7 +104,7 @@ fn load_tls(config: &Syslog) -> Result<Option<ServerTls>> {
         cert_file: tls.cert_file.clone(),
         key_file: tls.key_file.clone(),
         client_ca_file: tls.ca_file.clone(),
-        client_auth_type: if tls.ca_file.as_os_str().is_empty() {
+        client_auth_type: if tls.ca_file.is_empty() {
             ClientAuth::NoClientCert
         } else {
             ClientAuth::RequireAndVerifyClientCert

@@ -238,7 +238,7 @@ impl Walker<'_> {
 
 /// Returns `.` for the empty path, which `read_dir` does not accept.
 pub(super) fn or_current_dir(dir: &Path) -> &Path {
-    if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
+    if dir.is_empty() { Path::new(".") } else { dir }
 }
 
 /// A glob pattern for paths to exclude.

@@ -34,7 +34,7 @@ const WRONG_CLUSTER: [(&str, &str); 3] = [
 pub(super) fn check_protected(config: &Config) -> Result<()> {
     const OR_ALLOW: &str = "If only Skald's processes can reach it, set auth.cluster_open: true instead";
 
-    let has_key = !config.memberlist.gossip_key_file.as_os_str().is_empty();
+    let has_key = !config.memberlist.gossip_key_file.is_empty();
     if !config.auth.is_enabled() || config.auth.cluster_open || has_key {
         return Ok(());
     }

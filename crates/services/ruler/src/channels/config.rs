@@ -119,7 +119,7 @@ pub(super) fn parse_webhook_url(text: &str) -> anyhow::Result<Url> {
 
 #[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
 fn is_empty_path(path: &PathBuf) -> bool {
-    path.as_os_str().is_empty()
+    path.is_empty()
 }
 
 #[cfg(test)]

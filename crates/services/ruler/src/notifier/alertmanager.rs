@@ -311,7 +311,7 @@ fn authorization(
         ..BasicAuth::default()
     };
 
-    let has_file = !client.credentials_file.as_os_str().is_empty();
+    let has_file = !client.credentials_file.is_empty();
     let has_header_auth = has_file || !client.credentials.is_empty();
     let header_auth = skald_http_client::settings::Authorization {
         kind: if client.kind.is_empty() { "Bearer".to_owned() } else { client.kind.clone() },

@@ -164,7 +164,7 @@ fn open_kubernetes_rules(
     let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
     let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
 
-    let has_kubeconfig = !config.kubeconfig.as_os_str().is_empty();
+    let has_kubeconfig = !config.kubeconfig.is_empty();
     let kubeconfig = has_kubeconfig.then_some(config.kubeconfig.as_path());
     let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
     let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), &config.rule_selector, tenant);
