@@ -54,7 +54,7 @@ skald_config::with_defaults! {
         pub failure_timeout: Duration = Duration::from_secs(5),
         /// How long a member that left or failed is still listed and contacted.
         #[serde(with = "skald_config::units::duration")]
-        pub left_ingesters_timeout: Duration = Duration::from_secs(5 * 60),
+        pub left_ingesters_timeout: Duration = Duration::from_mins(5),
     }
 }
 

@@ -18,7 +18,7 @@ use skald_storage::table::BlockOrigin;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
 /// that were already deleted, and it needs the requests to delete those entries again.
-pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
+pub const PROCESSED_RETENTION: Duration = Duration::from_hours(35 * 24);
 /// The maximum number of unprocessed requests per tenant. Every query must apply all of them.
 pub const MAX_PENDING: usize = 1000;
 /// The maximum length of a request's query, in bytes.

@@ -439,7 +439,7 @@ impl ServerState {
     }
 
     fn lag_limits(&self, is_overflow: bool) -> LagLimits {
-        const NEVER: Duration = Duration::from_secs(365 * 86_400);
+        const NEVER: Duration = Duration::from_hours(365 * 24);
 
         let first_request = self.limits.first_byte_timeout;
         match &self.limits.public_port {

@@ -17,7 +17,7 @@ use crate::response::Entry;
 use crate::session::Session;
 
 /// How far before and after a match to search for context lines.
-const MAX_CONTEXT_DISTANCE: Duration = Duration::from_secs(6 * 3600);
+const MAX_CONTEXT_DISTANCE: Duration = Duration::from_hours(6);
 /// Maximum number of matches whose context is fetched concurrently.
 const FETCH_CONCURRENCY: usize = 8;
 

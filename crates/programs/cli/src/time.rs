@@ -9,7 +9,7 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_records::line_time::{DateOrder, LineTime};
 
-const HALF_YEAR: Duration = Duration::from_secs(182 * 86_400);
+const HALF_YEAR: Duration = Duration::from_hours(182 * 24);
 /// Makes chrono write a zero offset as `Z`.
 const UTC_AS_Z: bool = true;
 /// Makes chrono write a zero offset as `+00:00`.

@@ -17,7 +17,7 @@ use crate::node::{max_rest, presence_interval};
 /// How often the replies are read in the time between two polls of a server.
 const READS_PER_POLL: u32 = 8;
 /// How long a server may work on a notice. A compactor first finishes its pass over the table.
-const TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_mins(15);
 /// How often to say which servers are still working.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 

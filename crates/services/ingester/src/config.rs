@@ -32,7 +32,7 @@ const MEMTABLES_PER_BUDGET: u64 = 3;
 const REPLICATED_MEMTABLES_PER_BUDGET: u64 = 4;
 
 /// Loki's default of `max_chunk_age`.
-const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
+const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_hours(2);
 
 skald_config::with_defaults! {
     /// The `ingester` configuration section. Settings with a Loki equivalent use Loki's name.

@@ -16,7 +16,7 @@ pub(crate) type ResultsCache = ByteCache<CacheKey, CachedResult>;
 
 /// Idle entries are evicted so that they do not crowd out new ones. Most belong to a time range that
 /// dashboards have moved past.
-const MAX_IDLE: Duration = Duration::from_secs(15 * 60);
+const MAX_IDLE: Duration = Duration::from_mins(15);
 
 /// Creates the results cache. A `max_bytes` of 0 disables caching.
 pub(crate) fn new_cache(max_bytes: u64, metrics: &CacheMetrics) -> ResultsCache {

@@ -14,7 +14,7 @@ use crate::memory::alert_bytes;
 use crate::rules::Pairs;
 
 /// How long a resolved alert is retained and resent.
-const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
+const RESOLVED_RETENTION: Duration = Duration::from_mins(15);
 
 /// Allows for query frontends that see the commit of a delete request later than the ruler.
 const DELETE_VISIBILITY_MARGIN: Duration = Duration::from_secs(1);

@@ -232,7 +232,7 @@ skald_config::with_defaults! {
         pub dir: PathBuf = PathBuf::new(),
         /// Maximum age of buffered samples. Older samples are dropped.
         #[serde(with = "skald_config::units::duration")]
-        pub max_age: Duration = Duration::from_secs(4 * 3600),
+        pub max_age: Duration = Duration::from_hours(4),
         /// Maximum size of buffered samples per tenant. Skald only.
         #[serde(with = "skald_config::units::bytes")]
         pub max_size: u64 = 256 << 20,

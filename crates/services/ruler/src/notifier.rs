@@ -30,7 +30,7 @@ use crate::template::ExternalConfig;
 use alertmanager::Alertmanager;
 
 /// How long delivery of a resolved alert is attempted.
-const RESOLVED_TTL: Duration = Duration::from_secs(15 * 60);
+const RESOLVED_TTL: Duration = Duration::from_mins(15);
 
 /// The fixed size of an alert in a queue and in a request body.
 const QUEUED_ALERT_OVERHEAD_BYTES: usize = 1536;

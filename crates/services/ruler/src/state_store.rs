@@ -41,7 +41,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 4;
 const LOOKUP_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// State that has not been written for this long belongs to a departed ruler and expires.
-const STATE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+const STATE_TTL: Duration = Duration::from_hours(7 * 24);
 
 /// [`RuleState::memory_bytes`] allows for the copies that a running rule makes of its state. State that is only
 /// loaded has fewer copies, so that size is divided by this factor.

@@ -49,7 +49,7 @@ const FACILITIES: [&str; 24] = [
 /// The server's default `creation_grace_period`.
 const MAX_FUTURE: Duration = Duration::from_secs(600);
 /// The server's default `reject_old_samples_max_age`.
-const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_AGE: Duration = Duration::from_hours(7 * 24);
 /// Times before about 2002 come from a clock that was never set. Such clocks start in 1970 or 2000.
 const UNSET_CLOCK_UNTIL: Timestamp = 32 * 365 * DAY;
 

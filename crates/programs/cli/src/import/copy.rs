@@ -27,7 +27,7 @@ const SAMPLE_PAGES: usize = 3;
 /// A batch is pushed when it reaches this size. Loki's default limit is 4 MB.
 const PUSH_BATCH_BYTES: usize = 3 << 20;
 /// Time range of one probe for the oldest or newest entry. Loki limits queries to 30 days and 1 hour.
-const PROBE_WINDOW: Duration = Duration::from_secs(30 * 86_400);
+const PROBE_WINDOW: Duration = Duration::from_hours(30 * 24);
 /// The probes cover five years.
 const MAX_PROBE_WINDOWS: u32 = 61;
 const SOURCE_FAILED: &str = "failed to read from the source";

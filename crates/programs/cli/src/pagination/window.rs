@@ -10,7 +10,7 @@ use std::time::Duration;
 const INITIAL_LENGTH: Duration = Duration::from_secs(3600);
 const MIN_LENGTH: Duration = Duration::from_secs(1);
 /// Just below Loki's default `max_query_length`.
-const MAX_LENGTH: Duration = Duration::from_secs(30 * 86_400);
+const MAX_LENGTH: Duration = Duration::from_hours(30 * 24);
 const TARGET_RESPONSE_TIME: Duration = Duration::from_millis(1500);
 /// Without a minimum, windows would hardly grow if every response took almost the target time.
 const MIN_GROWTH: f64 = 1.25;

@@ -6,7 +6,7 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, TimeRange, Timestamp, rfc3339};
 
 /// Stays within Loki's default `max_query_length`.
-const MAX_QUERY_LENGTH: Duration = Duration::from_secs(30 * 86_400);
+const MAX_QUERY_LENGTH: Duration = Duration::from_hours(30 * 24);
 
 /// What all entries have in common. `None` before the first entry.
 #[derive(Debug, Default)]

@@ -41,7 +41,7 @@ use decoder::{LogDecoder, LogLine};
 use runs::{Run, Runs};
 
 /// Long, because a log stream may be idle for hours. TCP detects broken connections.
-const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const READ_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// For requests other than streams.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -37,7 +37,7 @@ use crate::state_store::{ROUTINE_SAVE_DELAY, StateStore, alert_save_delay};
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
 
 /// How long Prometheus returns a series after its last sample, absent a stale marker.
-const PROMETHEUS_LOOKBACK_DELTA: Duration = Duration::from_secs(5 * 60);
+const PROMETHEUS_LOOKBACK_DELTA: Duration = Duration::from_mins(5);
 
 /// How long an evaluation waits for the delete requests.
 const DELETES_TIMEOUT: Duration = Duration::from_secs(2);
