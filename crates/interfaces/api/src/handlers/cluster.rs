@@ -3,7 +3,7 @@
 //! A member is a process that has joined the cluster by gossip (an instance in Loki). Its roles are the
 //! services that it runs (targets in Loki).
 
-pub(crate) mod html;
+mod html;
 mod member;
 
 use std::sync::Arc;
@@ -81,13 +81,17 @@ pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> 
 
     let mut members = cluster.members();
     members.retain(|member| member.is_registered() || member.has_role("ingester"));
+    Ok(ring_response(html::RING, &members, &request))
+}
 
+/// Lists the members of a ring: as JSON if the client accepts it, and otherwise as a page with this `title`.
+pub(crate) fn ring_response(title: &str, members: &[MemberStatus], request: &RequestContext) -> Response {
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
-        return Ok(Html(html::render(html::RING, &members, now)).into_response());
+        return Html(html::render(title, members, now)).into_response();
     }
     let shards: Vec<Value> = members.iter().map(shard_json).collect();
-    Ok(json_response(&json!({ "shards": shards, "now": rfc3339::format(now) })))
+    json_response(&json!({ "shards": shards, "now": rfc3339::format(now) }))
 }
 
 /// Removes a dead ingester, and redirects back to the ring.
@@ -147,12 +151,12 @@ fn bool_param(params: &Params, name: &str) -> std::result::Result<Option<bool>, 
     }
 }
 
-pub(crate) fn accepts_json(headers: &HeaderMap) -> bool {
+fn accepts_json(headers: &HeaderMap) -> bool {
     header_text(headers, header::ACCEPT).contains("application/json")
 }
 
 /// Returns a `/ring` entry with Loki's field names, plus values that Loki shows only in HTML.
-pub(crate) fn shard_json(member: &MemberStatus) -> Value {
+fn shard_json(member: &MemberStatus) -> Value {
     json!({
         "id": member.name,
         "state": member.state,

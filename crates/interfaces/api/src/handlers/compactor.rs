@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use axum::response::{Html, IntoResponse as _, Response};
+use axum::response::Response;
 use serde_json::{Value, json};
 use skald_http::response::json_response;
 use skald_model::rfc3339;
 use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 
-use crate::handlers::cluster::{Members, accepts_json, html, shard_json};
+use crate::handlers::cluster::{Members, ring_response};
 use crate::request::context::RequestContext;
 
 /// `GET /compactor/status`: lists the tables owned by this process's compactor.
@@ -23,13 +23,7 @@ pub(crate) async fn status(compaction: Arc<dyn Compaction>, request: RequestCont
 pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> Response {
     let mut rows = cluster.members();
     rows.retain(|member| member.has_role("compactor"));
-
-    let now = request.now;
-    if !accepts_json(&request.parts.headers) {
-        return Html(html::render("Compactors", &rows, now)).into_response();
-    }
-    let shards: Vec<Value> = rows.iter().map(shard_json).collect();
-    json_response(&json!({ "shards": shards, "now": rfc3339::format(now) }))
+    ring_response("Compactors", &rows, &request)
 }
 
 fn table_json(row: &TableStatus) -> Value {
