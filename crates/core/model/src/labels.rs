@@ -280,14 +280,18 @@ impl fmt::Debug for LabelsRef<'_> {
 
 /// Formats pairs like a label set, but keeps their order, repeated names and empty values.
 pub fn format_pairs(pairs: &[(String, String)]) -> String {
-    let pairs = || pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    fmt::from_fn(|f| write_pairs(f, pairs())).to_string()
+    format_borrowed_pairs(pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
-fn write_pairs<'a>(
-    f: &mut fmt::Formatter<'_>,
-    pairs: impl Iterator<Item = (&'a str, &'a str)>,
-) -> fmt::Result {
+/// Like [`format_pairs`], for pairs that are not in a slice.
+pub fn format_borrowed_pairs<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let mut text = String::new();
+    // Writing to a `String` cannot fail.
+    let _ = write_pairs(&mut text, pairs);
+    text
+}
+
+fn write_pairs<'a>(f: &mut impl fmt::Write, pairs: impl Iterator<Item = (&'a str, &'a str)>) -> fmt::Result {
     f.write_str("{")?;
     for (i, (name, value)) in pairs.enumerate() {
         if i > 0 {

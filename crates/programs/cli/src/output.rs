@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 use skald_formats::terminal;
-use skald_model::labels::write_go_quoted;
+use skald_model::labels::format_borrowed_pairs;
 
 use crate::flags::OutputFormat;
 use crate::response::{Entry, LabelMap};
@@ -163,7 +163,8 @@ impl Printer {
         }
 
         if !self.display.no_labels {
-            let labels = format_labels(entry.all_labels().filter(|(name, _)| self.shows_on_each_line(name)));
+            let labels =
+                format_borrowed_pairs(entry.all_labels().filter(|(name, _)| self.shows_on_each_line(name)));
             if self.use_color {
                 self.buffer.extend([level_color(entry), &labels, style::RESET, " "]);
             } else {
@@ -204,23 +205,8 @@ fn level_color(entry: &Entry) -> &'static str {
 }
 
 /// Formats labels as `{name="value", …}`.
-pub(crate) fn format_labels<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let mut text = String::from("{");
-    for (index, (name, value)) in labels.enumerate() {
-        if index > 0 {
-            text.push_str(", ");
-        }
-        text.push_str(name);
-        text.push('=');
-        let _ = write_go_quoted(&mut text, value);
-    }
-    text.push('}');
-    text
-}
-
-/// Like [`format_labels`], for a [`LabelMap`].
 pub(crate) fn format_label_map(labels: &LabelMap) -> String {
-    format_labels(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    format_borrowed_pairs(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
 #[cfg(test)]

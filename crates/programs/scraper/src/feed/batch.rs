@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 use skald_formats::lines::{self, MAX_LINE_BYTES};
 use skald_formats::utf8;
 use skald_model::Timestamp;
-use skald_model::labels::write_go_quoted;
+use skald_model::labels::format_borrowed_pairs;
 use skald_model::time::TimestampExt as _;
 use skald_sender::{Compressor, EncodedEntries, Push};
 use smallvec::SmallVec;
@@ -388,16 +388,6 @@ fn format_for_client(client: &ClientLabels, labels: &[(String, String)], keep_in
     merged.extend(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let tenant = merged.remove(TENANT_LABEL).unwrap_or(&client.tenant).into();
 
-    let mut formatted = "{".to_owned();
-    for (name, value) in merged.iter().filter(|(name, _)| keep_internal || !name.starts_with("__")) {
-        if formatted.len() > 1 {
-            formatted.push_str(", ");
-        }
-        formatted.push_str(name);
-        formatted.push('=');
-        // Writing to a `String` cannot fail.
-        let _ = write_go_quoted(&mut formatted, value);
-    }
-    formatted.push('}');
-    SentLabels { tenant, formatted }
+    let sent = merged.into_iter().filter(|(name, _)| keep_internal || !name.starts_with("__"));
+    SentLabels { tenant, formatted: format_borrowed_pairs(sent) }
 }
