@@ -1,7 +1,7 @@
 //! The settings of a channel.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, ensure};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub struct ChannelConfig {
     #[serde(skip_serializing_if = "Secret::is_empty")]
     pub url: Secret,
     /// Path to a file that contains the URL. It is read for each message.
-    #[serde(skip_serializing_if = "is_empty_path")]
+    #[serde(skip_serializing_if = "Path::is_empty")]
     pub url_file: PathBuf,
     /// The payload. By default, the URL decides.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,7 +96,7 @@ pub(crate) fn validate_channels(channels: &ChannelConfigs) -> anyhow::Result<()>
 }
 
 fn validate_channel(config: &ChannelConfig) -> anyhow::Result<()> {
-    ensure!(config.url.is_empty() != is_empty_path(&config.url_file), "set either url or url_file");
+    ensure!(config.url.is_empty() != config.url_file.is_empty(), "set either url or url_file");
     if !config.url.is_empty() {
         parse_webhook_url(config.url.expose())?;
     }
@@ -115,11 +115,6 @@ pub(super) fn parse_webhook_url(text: &str) -> anyhow::Result<Url> {
     );
     Url::parse(text)
         .map_err(|cause| anyhow!("invalid URL: {cause}; percent-encode any `#`, `?` or `/` in a password"))
-}
-
-#[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
-fn is_empty_path(path: &PathBuf) -> bool {
-    path.is_empty()
 }
 
 #[cfg(test)]
