@@ -57,7 +57,7 @@ impl FileId {
 }
 
 /// Converts a file system timestamp. Times before 1970 become 0.
-pub(super) fn unix_nanos(time: SystemTime) -> Timestamp {
+fn unix_nanos(time: SystemTime) -> Timestamp {
     let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
     nanos.try_into().unwrap_or(Timestamp::MAX)
 }

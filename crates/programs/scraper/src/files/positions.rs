@@ -18,7 +18,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -27,11 +27,11 @@ use serde::{Deserialize, Serialize};
 use skald_config::units::Period;
 use skald_config::yaml;
 use skald_model::Timestamp;
+use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::descriptors::DescriptorBudget;
-use super::identity::unix_nanos;
 use super::record::{Key, Record, SharedRecord};
 use super::sidecar::{Commit, Cursors, LoadedSidecar, Saved, Sidecar, push_line, write_atomically};
 use crate::dirty::DirtyKeys;
@@ -167,7 +167,8 @@ impl Positions {
         };
         let written_hash = bytes.map_or(0, |bytes| xxh3_64(&bytes));
 
-        let mut saved = saved.unwrap_or_else(|| Saved { unread_since: system_now(), ..Saved::default() });
+        let mut saved =
+            saved.unwrap_or_else(|| Saved { unread_since: SystemClock.now(), ..Saved::default() });
         let mut unsaved = BTreeSet::new();
         match entries {
             // The sidecar knows this positions file, so no other program has changed it.
@@ -213,7 +214,7 @@ impl Positions {
 
     /// Creates an empty store that is never persisted.
     pub fn in_memory() -> Arc<Self> {
-        Self::new(system_now(), State::default(), None)
+        Self::new(SystemClock.now(), State::default(), None)
     }
 
     fn new(unread_since: Timestamp, state: State, writer: Option<Writer>) -> Arc<Self> {
@@ -555,11 +556,6 @@ fn apply_entries(saved: &mut Saved, entries: BTreeMap<Arc<str>, String>) {
             saved.records.insert(key, Record::bare(key, path, position.parse().unwrap_or(0)));
         }
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "compared with file system timestamps")]
-fn system_now() -> Timestamp {
-    unix_nanos(SystemTime::now())
 }
 
 /// Returns `true` if a key of the positions file holds a cursor rather than a file position.
