@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use http::header::InvalidHeaderValue;
+use url::Url;
 
 /// Returns the value of the `Authorization` header for basic authentication (RFC 7617).
 pub fn basic_authorization(username: &str, password: &str) -> HeaderValue {
@@ -19,6 +20,12 @@ pub fn authorization_header(scheme: &str, token: &str) -> Result<HeaderValue, In
     let mut value = HeaderValue::from_str(&format!("{scheme} {token}"))?;
     value.set_sensitive(true);
     Ok(value)
+}
+
+/// Removes the user name and the password from `url`.
+pub fn strip_userinfo(url: &mut Url) {
+    // This fails only for URLs that cannot have credentials.
+    let _ = url.set_username("").and_then(|()| url.set_password(None));
 }
 
 #[cfg(test)]

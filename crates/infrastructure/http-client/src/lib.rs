@@ -36,7 +36,7 @@ pub use client::{
     CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, STATUS_INGESTION_BLOCKED,
     USER_AGENT, parse_error_body, transport_error,
 };
-pub use credentials::{authorization_header, basic_authorization};
+pub use credentials::{authorization_header, basic_authorization, strip_userinfo};
 pub use dns::{SrvRecord, lookup_srv};
 pub use proxy::bypass_proxy_for_loopback;
 pub use redaction::printable_host;

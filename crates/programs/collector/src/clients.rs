@@ -13,7 +13,7 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use skald_formats::loki::DEDUPLICATE_HEADER;
 use skald_http_client::settings::parse_headers;
-use skald_http_client::{Authorization, RetryPolicy, printable_host};
+use skald_http_client::{Authorization, RetryPolicy, printable_host, strip_userinfo};
 use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use skald_scraper::{BatchMetrics, ClientLabels};
 use skald_sender::{
@@ -131,7 +131,7 @@ impl Client {
         let host = printable_host(&url).to_owned();
         let authorization = http.credentials.authorization(&url, config.timeout.0)?;
         // The credentials are sent in a header, and those of the configuration take precedence.
-        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        strip_userinfo(&mut url);
 
         let mut headers = parse_headers(&config.headers).map_err(|error| anyhow!("client {error:#}"))?;
         if !config.tenant_id.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use skald_http_client::strip_userinfo;
 use skald_secret::SecretUrl;
 
 use super::extent::shell_quote;
@@ -72,8 +73,7 @@ fn omitted_secrets(connection: &Connection, settings: &Settings) -> Vec<&'static
 /// Returns the server's URL without its userinfo, or `None` if the rest may hold a secret too.
 fn public_address(settings: &Settings) -> Option<String> {
     let mut address = settings.address.clone();
-    // This fails only for URLs that cannot have credentials.
-    let _ = address.set_username("").and_then(|()| address.set_password(None));
+    strip_userinfo(&mut address);
     SecretUrl::new(address.as_str()).is_public().then(|| address.to_string())
 }
 

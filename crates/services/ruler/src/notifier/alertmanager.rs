@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
 use skald_http_client::settings::{BasicAuth, CredentialSettings, SettingsError, TlsConfig, parse_url};
 use skald_http_client::{
-    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host,
+    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host, strip_userinfo,
 };
 use skald_model::{Labels, TenantId};
 use skald_rpc::health::{Condition, Fault};
@@ -26,7 +26,7 @@ use url::Url;
 
 use super::PostableAlert;
 use crate::config::{AlertmanagerClient, AlertmanagerConfig};
-use crate::endpoint::{ORG_ID, org_id, strip_userinfo};
+use crate::endpoint::{ORG_ID, org_id};
 use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
 

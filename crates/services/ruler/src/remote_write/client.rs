@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
 use skald_http_client::settings::{CredentialSettings, parse_headers, parse_url};
-use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy};
+use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, strip_userinfo};
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Backoff, LogThrottle};
 use skald_secret::SecretUrl;
@@ -21,7 +21,7 @@ use url::Url;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
-use crate::endpoint::{ORG_ID, org_id, strip_userinfo};
+use crate::endpoint::{ORG_ID, org_id};
 use crate::memory::{Account, Reservation};
 use crate::metrics::WriteMetrics;
 
