@@ -130,7 +130,7 @@ impl Metrics {
             tracing::warn!(%error, "failed to encode metrics");
         }
 
-        let mut out = String::from_utf8_lossy(&out).into_owned();
+        let mut out = String::from_utf8_lossy_owned(out);
         self.jobs.write_unregistered(&mut out, now);
         out
     }

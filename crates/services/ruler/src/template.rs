@@ -156,7 +156,7 @@ impl TemplateData<'_> {
             return Expansion::NeedsQueries(missing);
         }
         Expansion::Text(match result {
-            Ok(()) => String::from_utf8_lossy(&out).into_owned(),
+            Ok(()) => String::from_utf8_lossy_owned(out),
             Err(error) => format!("<error expanding template: error executing template: {error}>"),
         })
     }

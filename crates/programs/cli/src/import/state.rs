@@ -124,7 +124,7 @@ fn default_path(job: &str) -> PathBuf {
 fn read_if_exists(path: &Path) -> Result<String> {
     match std::fs::read(path) {
         // A torn write can end within a character.
-        Ok(contents) => Ok(String::from_utf8_lossy(&contents).into_owned()),
+        Ok(contents) => Ok(String::from_utf8_lossy_owned(contents)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
     }

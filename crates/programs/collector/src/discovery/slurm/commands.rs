@@ -129,7 +129,7 @@ async fn run(mut command: Command) -> io::Result<String> {
     // By default, the list of an array's tasks is cut off after 64 characters.
     let process = Process::spawn(command.env("SLURM_TIME_FORMAT", "%s").env("SLURM_BITSTR_LEN", "0"))?;
     let output = process.output(TIMEOUT, MAX_OUTPUT_BYTES).await?;
-    Ok(String::from_utf8_lossy(&output).into_owned())
+    Ok(String::from_utf8_lossy_owned(output))
 }
 
 fn parse_ending(row: &str) -> Option<(String, Ending)> {
