@@ -148,7 +148,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Conjunct>> {
 /// Returns the search as it would be written if `or` were an operator, or if `OR` bound more tightly than a space.
 pub(super) fn other_reading(conjuncts: &[Conjunct]) -> Option<String> {
     let text = match conjuncts {
-        [only] => only.text.strip_prefix('(')?.strip_suffix(')')?.to_owned(),
+        [only] => only.text.strip_circumfix('(', ')')?.to_owned(),
         [_, between @ .., _] if between.iter().any(|conjunct| conjunct.text == "or") => {
             let texts =
                 conjuncts.iter().map(|conjunct| if conjunct.text == "or" { "OR" } else { &conjunct.text });
