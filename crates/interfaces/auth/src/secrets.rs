@@ -71,7 +71,7 @@ pub fn hash_password(password: &str) -> anyhow::Result<String> {
 /// Hashes a token for the users file. Returns its SHA-256 hash in hexadecimal.
 ///
 /// # Errors
-/// Fails if the token is shorter than [`MIN_TOKEN_BYTES`].
+/// Fails if the token is shorter than [`MIN_TOKEN_BYTES`], or has a character that a header cannot carry.
 pub fn hash_token(token: &str) -> anyhow::Result<String> {
     if token.len() < MIN_TOKEN_BYTES {
         bail!(
@@ -79,6 +79,9 @@ pub fn hash_token(token: &str) -> anyhow::Result<String> {
              `openssl rand -hex 32`",
             token.len()
         );
+    }
+    if token.contains(|c: char| !c.is_ascii() || c.is_ascii_control()) {
+        bail!("invalid token: a header can carry only printable ASCII characters");
     }
 
     Ok(hex::encode(Sha256::digest(token)))

@@ -278,6 +278,7 @@ fn rejects_invalid_users_file() {
         assert!(error.contains(fragment), "{yaml}: {error}");
     }
     assert!(hash_token("short").unwrap_err().to_string().contains("32"));
+    assert!(hash_token(&"ü".repeat(32)).unwrap_err().to_string().contains("ASCII"));
     assert!(hash_password("").is_err());
 }
 
