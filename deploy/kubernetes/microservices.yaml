@@ -4197,6 +4197,12 @@ data:
         expr: '{__event__="run"} |= `"status":"waiting"` |= `"incident":`'
         labels:
           severity: warning
+      - alert: RunKeepsCrashing
+        annotations:
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"event":"interrupted"` |= `"incident":`'
+        labels:
+          severity: warning
       - alert: NodeSuspect
         annotations:
           description: 'In the last 7 days: {{ $labels.evidence }}'
@@ -5874,7 +5880,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-457ab501
+  name: loki-rules-0b9fa7a4
   namespace: logging
   labels:
     app: loki-rules
@@ -5884,7 +5890,7 @@ spec:
   template:
     metadata:
       annotations:
-        checksum/rules: 0112418f8d8d68960c6bbaa7e0f16f9921ca357b7bf97773cf4c25c292ef1c16
+        checksum/rules: c0db4fa8f98e25c188d3acebb58e44b7ab2cdc53781d93dfa31dcb9568cccd98
         linkerd.io/inject: disabled
         sidecar.istio.io/inject: "false"
       labels:

@@ -34,6 +34,10 @@ groups:
     expr: '{__event__="run"} |= `"status":"waiting"` |= `"incident":`'
     labels: {severity: warning}
     annotations: {skald_subscription: all}
+  - alert: RunKeepsCrashing
+    expr: '{__event__="run"} |= `"event":"interrupted"` |= `"incident":`'
+    labels: {severity: warning}
+    annotations: {skald_subscription: all}
   - alert: NodeSuspect
     expr: topk by (node) (1, sum by (node, evidence) (count_over_time({__event__="node"} | json node, evidence [5m]))) > 0
     labels:

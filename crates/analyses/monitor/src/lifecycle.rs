@@ -105,8 +105,8 @@ impl<'a> State<'a> {
         }
 
         if !self.phase.has_ended {
-            let known_restarts = previous.map_or(0, |previous| own_restarts(previous.run));
-            let was_retried = own_restarts(self.run) > known_restarts && !self.run.cause.is_empty();
+            let known_restarts = previous.map_or(0, |previous| previous.run.own_restarts());
+            let was_retried = self.run.own_restarts() > known_restarts && !self.run.cause.is_empty();
             return (has_lost_node || was_retried).then_some(EventKind::Interrupted);
         }
 
@@ -128,11 +128,6 @@ fn needs_action(run: &Run) -> bool {
 
 fn platform_id(run: &Run) -> Option<&str> {
     run.platform.as_ref().map(|platform| platform.id.as_str())
-}
-
-/// Returns the restarts that its platform has not made. A platform's retry is no news.
-fn own_restarts(run: &Run) -> usize {
-    run.restarts.saturating_sub(run.platform.as_ref().map_or(0, |platform| platform.restarts))
 }
 
 /// Returns the details of a run's end for which an event is revised.

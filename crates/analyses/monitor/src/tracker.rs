@@ -26,6 +26,8 @@ use crate::lifecycle::Phase;
 
 /// An exception is a failure after 45 seconds without a step.
 const SETTLING: f64 = 4.5;
+/// A reported state is believed after a minute even if reports keep coming, as they do for a command that crashes in a loop.
+const MAX_HOLD: u32 = 6;
 /// A silent run is examined each minute, and any other that is open each 5 minutes. Both slow down with time.
 const SILENT_PERIOD: u32 = 6;
 const ROUTINE_PERIOD: u32 = 30;
@@ -44,6 +46,8 @@ pub(crate) struct Tracker {
     pub(crate) since: Timestamp,
     /// What the events say, by the hash of the key of each trial.
     pub(crate) records: BTreeMap<u64, Record>,
+    /// The end of the newest [intermission](skald_diagnosis::Job::intermissions) that has been examined, by the same hash.
+    pub(crate) intermissions: BTreeMap<u64, Timestamp>,
     /// Whether its events get the present time, so that they are told.
     pub(crate) is_news: bool,
     /// Whether some of its lines were [doubtful](Novelty::Doubtful).
@@ -82,8 +86,6 @@ pub(crate) struct Record {
     pub(crate) time: Timestamp,
     /// A hash of all that an event is written for.
     pub(crate) digest: Option<u64>,
-    /// The end of the newest of the run's [intermissions](skald_diagnosis::Job::intermissions) that has been examined.
-    pub(crate) intermission: Option<Timestamp>,
     /// Whether the event may have been erased or superseded.
     #[serde(skip)]
     pub(crate) is_doubted: bool,
@@ -287,7 +289,8 @@ impl Tracker {
                 || matches!(phase.status, Status::Waiting | Status::Retrying) =>
             {
                 let is_new = self.report_at > self.examined_at;
-                return if is_new { self.report_at } else { self.line_at.min(held_at) }.plus(interval / 2);
+                let since = if is_new { self.report_at } else { self.line_at.min(held_at) };
+                return since.plus(interval / 2).min(held_at.plus(interval * MAX_HOLD));
             }
             // While old steps arrive, an agent is catching up.
             Status::Stalled | Status::Lost | Status::Stopped
@@ -324,8 +327,10 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use skald_diagnosis::Platform;
+    use skald_formats::state_report::State;
     use skald_model::Labels;
-    use skald_model::time::MINUTE;
+    use skald_model::time::{MINUTE, SECOND};
 
     use super::*;
 
@@ -361,7 +366,7 @@ mod tests {
     fn a_waiting_run_is_examined_only_when_its_reports_stop() {
         let interval = Duration::from_secs(10);
         let phase = Phase { status: Status::Waiting, has_ended: false, needs_action: false };
-        let record = Record { phase, time: 1, digest: None, intermission: None, is_doubted: false };
+        let record = Record { phase, time: 1, digest: None, is_doubted: false };
         let mut tracker = Tracker { report_at: 1, records: [(0, record)].into(), ..Tracker::default() };
         tracker.locator.last = Timestamp::default().plus(Duration::from_mins(20));
         assert_eq!(tracker.due_at(interval), tracker.locator.last.plus(MIN_HANG_TIME + interval));
@@ -383,7 +388,7 @@ mod tests {
             late_at: 0,
         };
         for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
-            let record = Record { phase, time: 1, digest: None, intermission: None, is_doubted: false };
+            let record = Record { phase, time: 1, digest: None, is_doubted: false };
             let mut tracker = Tracker { records: [(0, record)].into(), ..Tracker::default() };
             tracker.add_arrival(&repetition, interval, MINUTE);
             assert_eq!(tracker.requested_at.is_some(), phase.has_ended);
@@ -391,8 +396,22 @@ mod tests {
     }
 
     #[test]
+    fn reports_that_keep_coming_hold_a_failure_for_a_minute() {
+        let platform = Platform { state: State::Failed, ..Platform::default() };
+        let run = Run { platform: Some(platform), ..Run::default() };
+        let mut tracker = Tracker::default();
+        let is_settled = |now: &Timestamp| {
+            tracker.report_at = *now;
+            let settled_at = tracker.settled_at(&run, FAILED, false, Duration::from_secs(10), *now);
+            tracker.set_examined(Some(settled_at), *now);
+            settled_at <= *now
+        };
+        assert_eq!((5..600).map(|second| second * SECOND).find(is_settled), Some(65 * SECOND));
+    }
+
+    #[test]
     fn only_an_end_that_a_delete_has_changed_is_retold() {
-        let record = Record { phase: FAILED, time: 110, digest: None, intermission: None, is_doubted: false };
+        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
         let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
         tracker.note_delete(200, 300);
 
@@ -404,7 +423,7 @@ mod tests {
 
     #[test]
     fn end_that_no_rule_may_have_seen_is_told_after_a_delete() {
-        let record = Record { phase: FAILED, time: 110, digest: None, intermission: None, is_doubted: false };
+        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
         let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
         tracker.note_delete(105, 300);
         assert!(!tracker.is_retold(None, FAILED, 100));

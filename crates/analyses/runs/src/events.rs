@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_analysis::memory::Reservation;
 use skald_analysis::{Analyzer, Pager, Selection};
-use skald_diagnosis::{Confidence, Run, Seen, Status};
+use skald_diagnosis::{CRASH_LOOP, Confidence, Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
@@ -171,14 +171,20 @@ impl RunEvent {
         serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
     }
 
-    /// Returns the ID of the incident, if the run has one. Whoever writes the event, and whenever, it is the same.
+    /// Returns `true` if the owner of the run should be told: the run is an incident, or has been restarted in a crash loop.
+    pub fn is_incident(&self) -> bool {
+        self.run.is_incident()
+            || (self.kind == EventKind::Interrupted && self.run.own_restarts() >= CRASH_LOOP)
+    }
+
+    /// Returns the ID of the incident, if the event is one. Whoever writes the event, and whenever, it is the same.
     pub fn incident(&self) -> Option<String> {
         let Run { status, signature, .. } = &self.run;
         let RunKey { by, run } = &self.locator.key;
         let id = self.run.platform.as_ref().map_or("", |platform| &platform.id);
         let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}{id}") };
         let hash = xxhash_rust::xxh3::xxh3_64(format!("{subject}\n{status}\n{signature}").as_bytes());
-        self.run.is_incident().then(|| format!("{hash:016x}"))
+        self.is_incident().then(|| format!("{hash:016x}"))
     }
 
     /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.

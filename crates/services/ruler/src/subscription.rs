@@ -91,9 +91,9 @@ impl Subscription {
 /// Returns the group that tells the default channel of each incident. No other rule affects it: if one tells that channel of the same
 /// event, the dispatcher drops whichever notification comes second.
 pub(crate) fn built_in_group() -> RuleGroup {
-    let rule = |name: &str, filters: &str| Rule {
-        alert: name.to_owned(),
-        expr: format!(r#"{{__event__="run"}} {filters}"#),
+    let rule = Rule {
+        alert: "Problems of runs".to_owned(),
+        expr: r#"{__event__="run"} |= `"incident":`"#.to_owned(),
         annotations: [(ANNOTATION.to_owned(), "all".to_owned())].into(),
         ..Rule::default()
     };
@@ -101,11 +101,7 @@ pub(crate) fn built_in_group() -> RuleGroup {
         name: BUILT_IN_NAME.to_owned(),
         // It is created after the tenant's first event.
         query_offset: Some(Duration::from_mins(10)),
-        rules: vec![
-            rule("Problems of runs", r#"|= `"incident":`"#),
-            // A run that is restarted at once never counts as failed, so a crash loop is told from its tenth restart on.
-            rule("Runs that keep crashing", r#"|= `"event":"interrupted"` |~ `"restarts":\d\d`"#),
-        ],
+        rules: vec![rule],
         ..RuleGroup::default()
     }
 }

@@ -13,6 +13,8 @@ use skald_records::pattern::Pattern;
 
 use crate::reading::line::Line;
 
+/// A program that has crashed this many times is in a *crash loop*, which is an incident although the program is started again.
+pub const CRASH_LOOP: usize = 10;
 /// The platform whose parts are pods.
 pub(crate) const KUBERNETES: &str = "Kubernetes";
 const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
@@ -85,6 +87,7 @@ impl Job {
         reports.sort();
         let intermissions = find_intermissions(&reports);
         let reused_at = keep_newest_run(&mut reports).max(keep_newest_job(&mut reports));
+        drop_restart_of_crash_loop(&mut reports);
         let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
         let launches = Vec::from_iter(launches.map(|(time, _)| *time));
         let mut launch = find_relaunch(&reports, &launches);
@@ -92,7 +95,7 @@ impl Job {
         let mut commands = BTreeMap::new();
         let mut retried = BTreeMap::new();
         let mut successes = BTreeMap::new();
-        let mut repeated = Vec::new();
+        let mut repeated = BTreeMap::new();
         for (time, report) in reports.iter().filter(|(_, report)| is_command(report)) {
             commands.insert(report.command_id.clone(), false);
             if report.state == State::Failed {
@@ -135,6 +138,9 @@ impl Job {
                 retried.remove(&part.command_id);
             }
         }
+        for (id, (time, _)) in &retried {
+            repeated.entry(id.clone()).and_modify(|end| *end = *time.max(end)).or_insert(*time);
+        }
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
         if (!has_whole || is_command(&latest)) && latest.state == State::Failed {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
@@ -155,7 +161,7 @@ impl Job {
             launch,
             commands,
             retries: retried.values().filter(|(_, attempt)| *attempt == last_attempt).count(),
-            retried: retried.into_iter().map(|(id, (time, _))| (id, time)).chain(repeated).collect(),
+            retried: repeated,
             intermissions,
             observed,
             was_followed,
@@ -354,6 +360,24 @@ fn keep_newest_job(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     }
     reports.retain(|(time, _)| Some(*time) >= start);
     start
+}
+
+/// Removes the last start of a command in a [crash loop](CRASH_LOOP), so that its failure stands until a second report shows that this
+/// start has lasted or succeeded.
+fn drop_restart_of_crash_loop(reports: &mut Vec<(Timestamp, StateReport)>) {
+    let commands = reports.iter().rev().filter(|(_, report)| is_command(report));
+    let Some((_, failure)) = commands.clone().find(|(_, report)| report.state == State::Failed) else {
+        return;
+    };
+    let own = commands.filter(|(_, report)| report.part == failure.part);
+
+    let streak = own.clone().map(|(_, report)| report).take_while(|report| report.state != State::Succeeded);
+    let crashes = streak.filter(|report| report.state == State::Failed).map(|report| &report.command_id);
+    if BTreeSet::from_iter(crashes).len() >= CRASH_LOOP {
+        let starts = own.take_while(|(time, report)| is_launch(*time, report));
+        let restarts = BTreeSet::from_iter(starts.map(|(_, report)| report.command_id.clone()));
+        reports.retain(|(_, report)| !restarts.contains(&report.command_id));
+    }
 }
 
 /// Returns `true` for a report that was written as its attempt started, whose `time` is more exact than `start_second`.

@@ -358,6 +358,11 @@ impl Run {
         self.status.is_incident() || (self.status == Status::Waiting && needs_action)
     }
 
+    /// Returns the restarts that its platform has not made. A platform limits its own retries, so those are no news.
+    pub fn own_restarts(&self) -> usize {
+        self.restarts.saturating_sub(self.platform.as_ref().map_or(0, |platform| platform.restarts))
+    }
+
     /// Returns `true` if it is lost along with everything else on its node.
     pub fn is_lost_with_node(&self) -> bool {
         self.status == Status::Lost && self.signature.starts_with(NO_LOGS)

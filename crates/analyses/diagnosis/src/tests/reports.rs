@@ -335,6 +335,29 @@ fn a_retry_mends_a_crash_after_which_the_command_exited_with_0() {
 }
 
 #[test]
+fn a_retry_mends_all_launches_of_a_command_that_keeps_its_id() {
+    let ends = [command("a", 0, 0, 0), command("a", 0, 20, 1), launched_as("next", command("a", 0, 40, 0))];
+    assert_eq!(Job::new(with_launches(ends)).unwrap().retried["a"], 30 * SECOND);
+}
+
+#[test]
+fn the_tenth_crash_stands_until_a_restart_has_lasted() {
+    let end = |number: i64, code| launched_as(&number.to_string(), command("a", 0, 20 * number, code));
+    for (crashes, expected) in [(9, "running"), (10, "failed unknown: exited with code 2")] {
+        let mut reports = Vec::from_iter((0..crashes).flat_map(|number| with_launches([end(number, 2)])));
+        let (time, restart) = launch(&end(crashes, 0), 0);
+        reports.push((time, restart.clone()));
+        assert_run(&Log::default().reported(&reports, time / SECOND + 5), expected);
+
+        for (next, expected) in [((time + 300 * SECOND, restart), "running"), (end(crashes, 0), "succeeded")]
+        {
+            let reports = [&reports[..], &[next]].concat();
+            assert_run(&Log::default().reported(&reports, time / SECOND + 305), expected);
+        }
+    }
+}
+
+#[test]
 fn an_intermission_follows_a_failure_or_a_job_unless_the_command_is_retried() {
     let intermission = TimeRange::new(10 * SECOND, 20 * SECOND);
     for (exit_code, next, expected) in [

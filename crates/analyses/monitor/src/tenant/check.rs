@@ -28,7 +28,7 @@ const RECONNECTION: u32 = 30;
 const OLD_TRIAL: Duration = Duration::from_hours(1);
 /// The events of a run that has ended are at most this much newer than its last line.
 const MAX_EVENT_DELAY: Duration = Duration::from_hours(7 * 24);
-/// Bounds the work of one check. Only a script that starts several jobs a second has more.
+/// Bounds the work of one check. The next check goes on with the rest.
 const MAX_INTERMISSIONS: usize = 100;
 
 impl Tenant {
@@ -59,7 +59,8 @@ impl Tenant {
         for examination in &examinations {
             let Examination { run, locator, .. } = examination;
             let mut state = State { run, phase: Phase::new(examination, tracker.own_time(now)) };
-            let mut record = tracker.records.get(&trial(examination)).copied();
+            let trial = trial(examination);
+            let record = tracker.records.get(&trial).copied();
             // What keeps a run from starting is over only when it starts.
             state.phase.needs_action |= state.phase.status == Status::Waiting
                 && record.is_some_and(|record| record.phase.needs_action);
@@ -95,11 +96,15 @@ impl Tenant {
             {
                 novelty = Novelty::History;
             }
-            if novelty == Novelty::News {
-                record = self.record_missed_failures(&analyzer, examination, record).await?;
+            if novelty == Novelty::News
+                && !self.record_missed_failures(&analyzer, examination, tracker).await?
+            {
+                since = since.min(locator.first);
+                held_until = held_until.max(Some(now));
+                continue;
             }
-            let record = self.record(&analyzer, examination, state, record, novelty).await?;
-            tracker.records.insert(trial(examination), record);
+            tracker.intermissions.extend(examination.intermissions.last().map(|last| (trial, last.end)));
+            let record = self.record(&analyzer, examination, state, tracker, novelty).await?;
             needs_second_look |=
                 record.time >= now && state.phase.status == Status::Failed && !run.nodes.is_empty();
             // Nothing announces that a DAG file imports again.
@@ -111,6 +116,9 @@ impl Tenant {
         // The lines of the other open ones are gone.
         let trials: Vec<_> = examinations.iter().map(trial).collect();
         tracker.records.retain(|trial, record| record.phase.has_ended || trials.contains(trial));
+        tracker
+            .intermissions
+            .retain(|trial, _| tracker.records.contains_key(trial) || trials.contains(trial));
         tracker.since = since;
         tracker.set_examined(held_until, now);
         if needs_second_look {
@@ -131,55 +139,62 @@ impl Tenant {
     }
 
     /// Writes the events of the failures that came and went between two examinations, as when a script starts its next trial at once.
+    /// Returns `false` if it has left some for the next check.
     async fn record_missed_failures(
         &mut self,
         analyzer: &Analyzer,
         examination: &Examination,
-        mut record: Option<Record>,
-    ) -> Result<Option<Record>> {
+        tracker: &mut Tracker,
+    ) -> Result<bool> {
         let Examination { locator, intermissions, .. } = examination;
-        let mut examined = record.and_then(|record| record.intermission);
+        let trial = trial(examination);
+        let mut examined = tracker.intermissions.get(&trial).copied();
         if intermissions.last().map(|last| last.end) <= examined {
-            return Ok(record);
+            return Ok(true);
         }
 
         // After a restart, the events know more than the record.
-        if let Some(stored) = self.latest_event(analyzer, locator, Novelty::News).await?
+        let record = tracker.records.get(&trial);
+        if record.is_none_or(|record| record.is_doubted)
+            && let Some(stored) = self.latest_event(analyzer, locator, Novelty::News).await?
             && record.is_none_or(|record| record.time < stored.time)
         {
-            examined = Some(stored.time);
+            examined = examined.max(Some(stored.time));
         }
-        for range in intermissions.iter().filter(|range| Some(range.end) > examined).take(MAX_INTERMISSIONS) {
+
+        // A job that has exited with 0 is examined too, because its lines may show a crash or a NaN.
+        let mut pending = intermissions.iter().filter(|range| Some(range.end) > examined);
+        for range in pending.by_ref().take(MAX_INTERMISSIONS) {
             for past in self.examine(analyzer, locator, *range, range.end).await? {
                 let state = State { run: &past.run, phase: Phase::new(&past, range.end) };
                 if state.phase.has_ended && state.phase.is_incident() && past.locator.key == locator.key {
-                    record = Some(self.record(analyzer, &past, state, record, Novelty::News).await?);
+                    self.record(analyzer, &past, state, tracker, Novelty::News).await?;
                 }
             }
+            tracker.intermissions.insert(trial, range.end);
         }
-        Ok(record)
+        Ok(pending.next().is_none())
     }
 
-    /// Writes what the stored events of the run lack, and returns its new record.
+    /// Writes what the stored events of the run lack, and returns the record that `tracker` then has of it.
     async fn record(
         &mut self,
         analyzer: &Analyzer,
         examination: &Examination,
         state: State<'_>,
-        record: Option<Record>,
+        tracker: &mut Tracker,
         novelty: Novelty,
     ) -> Result<Record> {
+        let record = tracker.records.get(&trial(examination)).copied();
         let locator = &examination.locator;
         let now = self.now();
         let news_time = (novelty == Novelty::News).then_some(now);
         let is_fresh = |time: Timestamp| state.phase.has_ended || now.since(time) < STATUS_INTERVAL;
-        let intermission = examination.intermissions.last().map(|last| last.end);
         let digest = Some(state.digest());
-        let new_record = |time| Record { phase: state.phase, time, digest, intermission, is_doubted: false };
         if let Some(record) =
             record.filter(|record| !record.is_doubted && record.digest == digest && is_fresh(record.time))
         {
-            return Ok(new_record(record.time));
+            return Ok(record);
         }
 
         let stored = self.latest_event(analyzer, locator, novelty).await?;
@@ -219,7 +234,9 @@ impl Tenant {
         }
 
         self.write_events(analyzer, examination, &events).await?;
-        Ok(new_record(time))
+        let record = Record { phase: state.phase, time, digest, is_doubted: false };
+        tracker.records.insert(trial(examination), record);
+        Ok(record)
     }
 
     async fn latest_event(
@@ -252,7 +269,7 @@ impl Tenant {
         self.has_events = true;
         (self.context.services.on_runs)(&self.id);
         // If a delete request erases an incident, only the checkpoint knows that a correction is owed.
-        self.request_save(if last.run.is_incident() {
+        self.request_save(if last.is_incident() {
             Duration::ZERO
         } else {
             self.context.interval * super::SAVE_AFTER_EVENT

@@ -172,6 +172,7 @@ fn each_failure_between_two_examinations_is_recorded_once_with_its_cause() {
 
     let lines =
         server.export_lines(&[("query", r#"{__event__="run"} |= `"status":"failed"`"#), ("since", "1h")]);
+    assert_eq!(lines.len(), 3);
     for (line, name) in lines.iter().zip(["a", "b", "c"]) {
         assert_contains(line, &[&format!(r#""cause":"KeyError: '{name}'""#)]);
     }
@@ -184,20 +185,44 @@ fn each_failure_between_two_examinations_is_recorded_once_with_its_cause() {
 }
 
 #[test]
-fn a_crash_loop_is_sent_at_its_tenth_restart() {
+fn a_failure_is_recorded_after_more_jobs_than_one_check_examines() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let names = Vec::from_iter((0..104).map(|number| format!("job{number}")));
+    let script = Vec::from_iter((0..).zip(&names).map(|(number, name)| (2 * number, &**name, number == 102)));
+    let body = launches(now() - 4 * MINUTE, &script);
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    server.wait_for_events("7", &["started running", "ended failed", "ended succeeded"]);
+}
+
+#[test]
+fn a_loop_of_crashes_is_sent_while_it_goes_on() {
     let webhook = Webhook::start();
     let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
-    let origin = now() - MINUTE;
-    let crashes = Vec::from_iter((0..10).map(|attempt| (2 * attempt, "a", true)));
-    let mut body: Value = serde_json::from_str(&launches(origin, &crashes)).unwrap();
+    let address = format!("--addr=http://{}", server.address());
+    std::thread::scope(|scope| {
+        let receiver = scope.spawn(|| webhook.wait_for_text("exited with code 2"));
+        while !receiver.is_finished() {
+            skald(&["push", &address, "--label=job_id=7", "--exec", "sh", "-c", "exit 2"]).output().unwrap();
+        }
+    });
+}
 
-    let start = origin + 20 * SECOND;
-    let report = json!({ "id": "a", "part": "a", "command_id": "last", "state": "running", "start_second": start / SECOND });
-    let reports = body["streams"][0]["values"].as_array_mut().unwrap();
-    reports.push(json!([start.to_string(), report.to_string()]));
-    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body.to_string()).0, 204);
+#[test]
+fn a_crash_loop_that_only_the_lines_show_is_sent() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+    let steps = ["step=1 loss=0.9", "step=2 loss=0.8"];
+    let crash = [
+        "Traceback (most recent call last):",
+        r#"  File "/home/ada/t.py", line 3, in <module>"#,
+        r#"    {}["lr"]"#,
+        "    ~~^^^^^^",
+        "KeyError: 'lr'",
+    ];
+    let lines = [&[&steps[..], &crash].concat().repeat(10), &steps[..]].concat();
+    server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), now() - 72 * SECOND, SECOND, lines);
 
-    webhook.wait_for_text("Restarts: 10");
+    webhook.wait_for_text("keeps crashing");
     assert_eq!(server.events("7"), ["started running", "interrupted running"]);
 }
 

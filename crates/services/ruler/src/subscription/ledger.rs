@@ -96,9 +96,9 @@ pub(crate) struct Told {
     sequence: u64,
     /// The `last_line` of the first message. A subscription that was created later also counts from 1, and this tells its messages apart.
     origin: Option<Timestamp>,
-    /// Whether it cannot start.
+    /// Whether it is an incident although its status is none, because it cannot start or keeps crashing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) needs_action: bool,
+    needs_action: bool,
     /// A hash of the platform's identity of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     platform_id: Option<u64>,
@@ -325,7 +325,7 @@ impl Ledger {
             signature: xxh3_64(event.run.signature.as_bytes()),
             sequence: before.sequence + 1,
             origin: before.origin.or(Some(event.run.last.0)),
-            needs_action: event.run.status == Status::Waiting && event.run.is_incident(),
+            needs_action: event.is_incident() && !event.run.status.is_incident(),
             platform_id,
             is_repeat: false,
             is_owed: false,
@@ -391,7 +391,7 @@ impl Ledger {
         let progress = told.last_line.since(before.last_line);
         match told.status {
             Status::Running | Status::Retrying if event.kind == EventKind::Interrupted => {
-                progress > DIGEST_PERIOD
+                progress > DIGEST_PERIOD || (told.is_incident() && !before.is_incident())
             }
             Status::Running => event.kind == EventKind::Resumed && before.awaits_recovery(),
             status if status != before.status => true,
@@ -463,6 +463,10 @@ fn remove_oldest<T>(items: &mut BTreeMap<u64, T>, time: impl Fn(&T) -> Timestamp
 impl Told {
     fn is_incident(&self) -> bool {
         self.status.is_incident() || self.needs_action
+    }
+
+    pub(super) fn could_not_start(&self) -> bool {
+        self.needs_action && self.status == Status::Waiting
     }
 
     /// Returns `true` if somebody may have heard of an incident of this very run.
@@ -683,7 +687,7 @@ mod tests {
         let mut ledger = Ledger::new(START, START);
         let mut told = Vec::new();
         for occurrence in events.into_iter().flat_map(|occurrence| [occurrence.clone(), occurrence]) {
-            let is_match = occurrence.event.as_ref().unwrap().run.is_incident();
+            let is_match = occurrence.event.as_ref().unwrap().is_incident();
             told.extend(ledger.add_event(&occurrence, is_match, occurrence.time));
             told.extend(ledger.take_digest(occurrence.time));
             ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
@@ -709,6 +713,17 @@ mod tests {
                 .is_some()
         });
         assert_eq!(told, [true, false, true]);
+    }
+
+    #[test]
+    fn a_crash_loop_is_told_from_its_tenth_restart_until_it_succeeds() {
+        let restarts = (1..=30).map(|minute| {
+            let mut occurrence = event(0, minute, EventKind::Interrupted, Status::Running);
+            occurrence.event.as_mut().unwrap().run.restarts = minute as usize;
+            occurrence
+        });
+        let success = event(0, 31, EventKind::Ended, Status::Succeeded);
+        assert_eq!(messages(restarts.chain([success])), ["10", "26", "31"]);
     }
 
     #[test]

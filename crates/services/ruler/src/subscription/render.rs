@@ -262,8 +262,9 @@ fn with_times(page: &str, reference: &Reference) -> String {
 
 fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
     let run = &event.run;
-    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.needs_action);
+    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.could_not_start());
     let outcome = match run.status {
+        Status::Running if event.is_incident() => "keeps crashing".to_owned(),
         Status::Running if event.kind == EventKind::Interrupted => "was restarted after a failure".to_owned(),
         Status::Running if was_stuck => "has started".to_owned(),
         Status::Running => "is running again".to_owned(),
@@ -311,14 +312,14 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
 
     let facts = [
         ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
-        ("Restarts: ", is_restart.then(|| run.restarts.to_string())),
+        ("Restarts: ", (is_restart || run.own_restarts() > 0).then(|| run.restarts.to_string())),
         ("Verdict: ", run.describe_verdict()),
         ("", run.next.seen.map(|seen| seen.to_string())),
         // The cause of a run that cannot start already has the platform's words.
         ("", run.platform.as_ref().filter(|platform| !platform.needs_action).map(ToString::to_string)),
         (
             "Schedule: ",
-            if run.is_incident() {
+            if event.is_incident() {
                 run.schedule().map(|name| format!("{name}. {SCHEDULE_NOTE}"))
             } else {
                 None
@@ -372,7 +373,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
             notification.annotate(name, link);
         }
     }
-    notification.is_good_news = !run.is_incident();
+    notification.is_good_news = !event.is_incident();
     notification.view = encode(&[
         ("tab", "runs"),
         ("run", &format!("{}={}", run.by, run.id)),
