@@ -11,8 +11,7 @@ use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::block::{
-    BlockMeta, IndexKind, IndexLocation, LINE_INDEXES, LineIndexKeys, PageProbe, PreparedPredicate,
-    RowSelection,
+    BlockMeta, IndexKind, IndexLocation, LINE_INDEXES, LineSearch, PageProbe, PreparedPredicate, RowSelection,
 };
 use tokio::time::Instant;
 
@@ -30,16 +29,7 @@ pub(crate) struct RowFilter {
     pub(crate) predicate: PreparedPredicate,
     /// The predicate for line templates, if they can decide any of it.
     pub(crate) templates: Option<TemplateFilter>,
-    searches: Vec<Search>,
-}
-
-/// Strings that an entry must contain.
-struct Search {
-    keys: LineIndexKeys,
-    /// Set if the string comes from a filter such as `| json | user="eve"` or `|= anywhere("eve")`. The search
-    /// does not apply to streams whose labels may satisfy the filter, because their entries can pass it without
-    /// containing the value.
-    unless_label: Option<RequiredValue>,
+    searches: Vec<LineSearch>,
 }
 
 /// The candidate rows of a block.
@@ -56,11 +46,7 @@ impl RowFilter {
     pub(crate) fn new(selector: &Selector, predicate: &LinePredicate, values: &[RequiredValue]) -> Self {
         let templates = TemplateFilter::new(predicate);
         let predicate = PreparedPredicate::new(predicate);
-        let line = Search { keys: predicate.keys().clone(), unless_label: None };
-        let values = values
-            .iter()
-            .map(|v| Search { keys: LineIndexKeys::for_value(v), unless_label: Some(v.clone()) });
-        let searches = values.chain([line]).filter(|search| !search.keys.is_empty()).collect();
+        let searches = LineSearch::for_query(values, predicate.keys().clone());
         Self { selector: selector.clone(), predicate, templates, searches }
     }
 
@@ -83,16 +69,14 @@ impl RowFilter {
     }
 }
 
-impl Search {
-    /// Returns `true` if the entries of `stream` match only if they contain the strings.
-    #[inline]
-    fn applies_to(&self, meta: &BlockMeta, stream: u32) -> bool {
-        let Some(required) = &self.unless_label else { return true };
-        required.alternatives.iter().all(|value| match value.label() {
-            Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
-            None => meta.streams().get(stream).is_ok_and(|info| !value.may_be_label(info.labels.as_ref())),
-        })
-    }
+/// Returns `true` if the entries of `stream` match only if they contain the strings of `search`.
+#[inline]
+fn applies_to(search: &LineSearch, meta: &BlockMeta, stream: u32) -> bool {
+    let Some(required) = &search.unless_label else { return true };
+    required.alternatives.iter().all(|value| match value.label() {
+        Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
+        None => meta.streams().get(stream).is_ok_and(|info| !value.may_be_label(info.labels.as_ref())),
+    })
 }
 
 impl BlockTask<'_> {
@@ -239,7 +223,7 @@ impl SelectedRows {
         let meta = &self.block.meta;
         for (search, probe) in filter.searches.iter().zip(probes) {
             if let Some(pages) = probe.pages() {
-                self.rows.retain_pages(meta, &pages, |stream| search.applies_to(meta, stream));
+                self.rows.retain_pages(meta, &pages, |stream| applies_to(search, meta, stream));
             }
         }
     }

@@ -28,7 +28,7 @@ use skald_model::{Hazard, Step};
 
 pub(crate) use ids::blocks::{BlockFilter, FilterMatrices, FilterShape, Matrix};
 use keys::Literal;
-pub use keys::{LineIndexKeys, PageProbe};
+pub use keys::{LineIndexKeys, LineSearch, PageProbe};
 pub(crate) use metadata_text::MetadataText;
 pub use page_set::PageSet;
 pub(crate) use terms::blocks::{Dictionaries, DictionariesBuilder, Overflow, PerClass};

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use skald_model::{Cancellation, LinePredicate, RequiredValue, Selector};
-use skald_storage::block::{self, FetchedBytes, LineIndexKeys};
+use skald_storage::block::{self, FetchedBytes, LineIndexKeys, LineSearch};
 use skald_storage::day_index::{DayIndex, StreamTable};
 use skald_storage::table::BlockEntry;
 use xxhash_rust::xxh3::Xxh3;
@@ -21,24 +21,12 @@ pub(crate) struct Prune(pub(crate) Vec<Scan>);
 #[derive(Clone, Hash)]
 pub(crate) struct Scan {
     pub(crate) selector: Selector,
-    searches: Vec<Search>,
-}
-
-/// A lookup of text that matching lines must contain.
-#[derive(Clone, Hash)]
-struct Search {
-    keys: LineIndexKeys,
-    /// Set for a filter that a stream's labels can satisfy in place of its lines.
-    unless_label: Option<RequiredValue>,
+    searches: Vec<LineSearch>,
 }
 
 impl Scan {
     pub(crate) fn new(selector: &Selector, predicate: &LinePredicate, values: &[RequiredValue]) -> Self {
-        let line = Search { keys: LineIndexKeys::new(predicate), unless_label: None };
-        let values = values
-            .iter()
-            .map(|value| Search { keys: LineIndexKeys::for_value(value), unless_label: Some(value.clone()) });
-        let searches = values.chain([line]).filter(|search| !search.keys.is_empty()).collect();
+        let searches = LineSearch::for_query(values, LineIndexKeys::new(predicate));
         Self { selector: selector.clone(), searches }
     }
 
@@ -55,7 +43,7 @@ impl Scan {
     /// Returns `true` if the index's stream table may prune `block` although the block's summary cannot.
     fn needs_streams(&self, block: &BlockEntry) -> bool {
         !block.summary.lists_labels(&self.selector)
-            || self.searches.iter().any(|search| !search.applies_to_all_streams(block))
+            || self.searches.iter().any(|search| !applies_to_all_streams(search, block))
     }
 
     /// Returns the byte ranges of `index` that the searches read.
@@ -80,7 +68,7 @@ impl Scan {
 
         for search in &self.searches {
             let found = input.index.search(&search.keys, fetched)?;
-            let exempt = search.exempt_blocks(input, streams, &selected)?;
+            let exempt = exempt_blocks(search, input, streams, &selected)?;
             for (position, block) in input.blocks.iter().enumerate() {
                 candidates[position] &= exempt[position] || found.contains(block.ordinal);
             }
@@ -106,34 +94,32 @@ fn blocks_with(wanted: &[bool], streams: &StreamTable, input: &Input) -> block::
     Ok(has_wanted)
 }
 
-impl Search {
-    /// Returns for each block of `input` whether the labels of one of its `selected` streams may satisfy the filter.
-    fn exempt_blocks(
-        &self,
-        input: &Input,
-        streams: Option<&StreamTable>,
-        selected: &[bool],
-    ) -> block::Result<Vec<bool>> {
-        if let Some(streams) = streams
-            && let Some(value) = &self.unless_label
-        {
-            let labeled: Vec<bool> = std::iter::zip(streams.streams(), selected)
-                .map(|(stream, is_selected)| *is_selected && value.may_be_label(stream.labels.as_ref()))
-                .collect();
-            return blocks_with(&labeled, streams, input);
-        }
-        Ok(input.blocks.iter().map(|block| !self.applies_to_all_streams(&block.entry)).collect())
+/// Returns for each block of `input` whether the labels of one of its `selected` streams may satisfy the filter.
+fn exempt_blocks(
+    search: &LineSearch,
+    input: &Input,
+    streams: Option<&StreamTable>,
+    selected: &[bool],
+) -> block::Result<Vec<bool>> {
+    if let Some(streams) = streams
+        && let Some(value) = &search.unless_label
+    {
+        let labeled: Vec<bool> = std::iter::zip(streams.streams(), selected)
+            .map(|(stream, is_selected)| *is_selected && value.may_be_label(stream.labels.as_ref()))
+            .collect();
+        return blocks_with(&labeled, streams, input);
     }
+    Ok(input.blocks.iter().map(|block| !applies_to_all_streams(search, &block.entry)).collect())
+}
 
-    /// Returns `true` if the summary proves that no label of `block` satisfies the filter.
-    fn applies_to_all_streams(&self, block: &BlockEntry) -> bool {
-        let Some(required) = &self.unless_label else { return true };
-        required.alternatives.iter().all(|value| {
-            let values = value.label().and_then(|name| block.summary.label_values.values(name));
-            // The empty value represents streams without the label.
-            values.is_some_and(|mut values| values.all(str::is_empty))
-        })
-    }
+/// Returns `true` if the summary proves that no label of `block` satisfies the filter.
+fn applies_to_all_streams(search: &LineSearch, block: &BlockEntry) -> bool {
+    let Some(required) = &search.unless_label else { return true };
+    required.alternatives.iter().all(|value| {
+        let values = value.label().and_then(|name| block.summary.label_values.values(name));
+        // The empty value represents streams without the label.
+        values.is_some_and(|mut values| values.all(str::is_empty))
+    })
 }
 
 impl Operator for Prune {

@@ -97,6 +97,30 @@ fn with_hazards(literals: impl IntoIterator<Item = impl Into<Literal>>, hazards:
     literals.into_iter().map(Into::into).chain(hazards).collect()
 }
 
+/// A lookup of strings that a matching entry must contain.
+#[derive(Clone, Debug, Hash)]
+pub struct LineSearch {
+    /// What to look up.
+    pub keys: LineIndexKeys,
+    /// Set if the string comes from a filter such as `| json | user="eve"` or `|= anywhere("eve")`. The search
+    /// does not apply to streams whose labels may satisfy the filter, because their entries can pass it without
+    /// containing the value.
+    pub unless_label: Option<RequiredValue>,
+}
+
+impl LineSearch {
+    /// Returns the searches for the required `values` of a query and for the keys of its line filters, except those that cannot prune.
+    pub fn for_query(values: &[RequiredValue], line: LineIndexKeys) -> Vec<Self> {
+        let values = values
+            .iter()
+            .map(|value| Self { keys: LineIndexKeys::for_value(value), unless_label: Some(value.clone()) });
+        values
+            .chain([Self { keys: line, unless_label: None }])
+            .filter(|search| !search.keys.is_empty())
+            .collect()
+    }
+}
+
 impl LineIndexKeys {
     /// Extracts the keys of `predicate`.
     pub fn new(predicate: &LinePredicate) -> Self {
