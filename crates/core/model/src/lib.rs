@@ -52,6 +52,7 @@ pub mod rfc3339;
 pub mod stamp;
 pub mod summary;
 pub mod tenant;
+pub mod text;
 pub mod time;
 pub mod token;
 pub mod varint;

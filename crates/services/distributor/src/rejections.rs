@@ -1,5 +1,6 @@
 //! Collects the rejected entries of a push and builds the error for the client.
 
+use skald_model::text::truncated;
 use skald_model::{Error, Kind, Limits};
 use skald_rpc::{DiscardReason, Rejections};
 
@@ -27,16 +28,7 @@ pub(crate) const STATUS_OK: u16 = 200;
 const MAX_MESSAGES: usize = 10;
 
 /// Maximum message length. Messages quote labels from the client, which can be arbitrarily long.
-const MAX_MESSAGE_BYTES: usize = 16 << 10;
-
-/// Truncates `message` to [`MAX_MESSAGE_BYTES`], marking the truncation with an ellipsis.
-pub(crate) fn truncate_message(mut message: String) -> String {
-    if message.len() > MAX_MESSAGE_BYTES {
-        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
-        message.push('…');
-    }
-    message
-}
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 10;
 
 impl RejectionsBuilder {
     /// Rejects the push's entry at `index`, which has the size `bytes`.
@@ -55,7 +47,7 @@ impl RejectionsBuilder {
     /// Adds a message for the client. It is not formatted if there are already [`MAX_MESSAGES`].
     pub(crate) fn add_message(&mut self, message: impl FnOnce() -> String) {
         if self.messages.len() < MAX_MESSAGES {
-            self.messages.push(truncate_message(message()));
+            self.messages.push(truncated(&message(), MAX_MESSAGE_BYTES));
         } else {
             self.omitted_messages += 1;
         }

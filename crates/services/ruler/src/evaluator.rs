@@ -5,6 +5,7 @@ mod expander;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use skald_model::text::truncated;
 use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
 use skald_runtime::pool::{Cancellation, WorkPool};
 
@@ -195,7 +196,7 @@ impl Evaluator {
             ResolvedQuery::Lines { count: 0, .. } => Ok(QueryResult::Lines(Arc::default())),
             ResolvedQuery::Lines { text, range, count } => {
                 let lines = query_client.lines(tenant, policy, text, *range, *count).await?;
-                Ok(QueryResult::Lines(lines.into_iter().map(truncate_line).collect()))
+                Ok(QueryResult::Lines(lines.iter().map(|line| truncated(line, MAX_LINE_BYTES)).collect()))
             }
         }
     }
@@ -219,15 +220,6 @@ fn result_bytes(result: &QueryResult) -> usize {
 /// Returns `true` if a failed rule query may succeed when retried.
 pub(crate) fn is_retryable(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::SnapshotTooOld | Kind::LimitExceeded | Kind::Cancelled)
-}
-
-fn truncate_line(mut line: String) -> String {
-    if line.len() > MAX_LINE_BYTES {
-        line.truncate(line.floor_char_boundary(MAX_LINE_BYTES));
-        line.push('…');
-        line.shrink_to_fit();
-    }
-    line
 }
 
 /// Returns the labels under which a recording rule writes `series`. The rule's labels override those of the series.

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_model::text::truncated;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Timestamp, ansi};
 
@@ -379,9 +380,7 @@ impl Notification {
 
     pub(crate) fn truncate(&mut self) {
         for text in self.labels.values_mut().chain(self.annotations.values_mut()) {
-            if text.len() > MAX_TEXT_BYTES {
-                *text = format!("{}…", &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);
-            }
+            *text = truncated(text, MAX_TEXT_BYTES);
         }
     }
 }

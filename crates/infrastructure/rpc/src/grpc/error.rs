@@ -4,6 +4,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use skald_model::text::truncated;
 use skald_model::{Cause, Error, Kind};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, TimeoutExpired};
@@ -28,7 +29,7 @@ const FENCE_KEY: &str = "skald-fence";
 const STALE_STAMP: &str = "stale_stamp";
 /// The maximum message length, in bytes. The message is sent percent-encoded in a header, and headers are
 /// limited to [`skald_runtime::grpc::MAX_HEADER_BYTES`].
-const MAX_MESSAGE_BYTES: usize = 64 << 10;
+pub(super) const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
 /// The status code and wire name of each error kind that holds no value. The last is the fallback.
 const KINDS: [(Kind, Code, &str); 11] = [
@@ -48,7 +49,7 @@ const KINDS: [(Kind, Code, &str); 11] = [
 /// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
     let Error { kind, message, retry_after, cause } = error;
-    let mut status = status_for_kind(kind, truncate_message(message));
+    let mut status = status_for_kind(kind, truncated(&message, MAX_MESSAGE_BYTES));
 
     let metadata = status.metadata_mut();
     if let Some(after) = retry_after {
@@ -85,15 +86,6 @@ fn status_for_kind(kind: Kind, message: String) -> Status {
 
     metadata.insert(KIND_KEY, MetadataValue::from_static(name));
     Status::with_metadata(code, message, metadata)
-}
-
-/// Truncates `message` to [`MAX_MESSAGE_BYTES`], marking the truncation with an ellipsis.
-pub(super) fn truncate_message(mut message: String) -> String {
-    if message.len() > MAX_MESSAGE_BYTES {
-        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
-        message.push('…');
-    }
-    message
 }
 
 /// Decodes the error that `peer` sent. For a transport failure, returns an error that names the peer.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use skald_model::text::truncated;
 use skald_model::{Error, Kind, Result};
 
-use super::error::truncate_message;
+use super::error::MAX_MESSAGE_BYTES;
 use super::proto;
 use crate::{DiscardReason, Rejections};
 
@@ -20,7 +21,7 @@ pub(super) fn to_proto(rejections: &Rejections) -> proto::Rejections {
 
     let mut message = proto::Rejections { reasons: reasons.into(), ..proto::Rejections::default() };
     for error in rejections.errors() {
-        let text = truncate_message(error.message.clone());
+        let text = truncated(&error.message, MAX_MESSAGE_BYTES);
         if error.kind == Kind::LimitExceeded {
             message.retryable_error = text;
             message.retry_after_ms = error.retry_after.map_or(0, |delay| delay.as_millis() as u64);
