@@ -18,7 +18,7 @@ pub fn ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
         let rest = text.get(start..).filter(|rest| !rest.is_empty())?;
         let len = memchr(b'\n', rest).unwrap_or(rest.len());
         let line = &rest[..len];
-        let content = line.strip_suffix(b"\r").unwrap_or(line);
+        let content = line.trim_suffix(b"\r");
 
         let range = start..start + content.len();
         start += len + 1;

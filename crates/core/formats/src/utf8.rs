@@ -27,7 +27,7 @@ pub fn is_continuation(byte: u8) -> bool {
 /// Returns `bytes` without a leading byte order mark.
 #[inline]
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+    bytes.trim_prefix("\u{feff}".as_bytes())
 }
 
 /// Returns the length of the result of [`repair`].

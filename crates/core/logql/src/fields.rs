@@ -26,7 +26,7 @@ const MAX_VALUES_BYTES: usize = 4 << 20;
 /// Infers the type of `value`, and returns its name in Loki's API.
 fn infer_kind(value: &str) -> &'static str {
     const BOOLEANS: [&str; 10] = ["t", "T", "TRUE", "true", "True", "f", "F", "FALSE", "false", "False"];
-    let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
+    let digits = value.trim_prefix(['+', '-']);
     let is_int = digits.bytes().all(|b| b.is_ascii_digit()) && value.parse::<i64>().is_ok();
 
     if is_int {

@@ -155,7 +155,7 @@ impl<'l> Request<'l> {
         let protocol = memmem::find(line, PROTOCOL)?;
         let open = memrchr(b'"', &line[..memrchr(b' ', &line[..protocol])?])?;
         let close = protocol + memchr(b'"', &line[protocol..])?;
-        let before = line[..open].strip_suffix(b"\\").unwrap_or(&line[..open]);
+        let before = line[..open].trim_suffix(b"\\");
 
         self.quote = &line[before.len()..=open];
         self.rest = &line[close + 1..];
@@ -173,7 +173,7 @@ impl<'l> Request<'l> {
             self.push(method.and(value).unwrap_or_default());
         }
 
-        self.rest = self.rest.strip_prefix(b" status:").unwrap_or(self.rest);
+        self.rest = self.rest.trim_prefix(b" status:");
         let status =
             self.word().filter(|status| status.len() == 3 && status.iter().all(u8::is_ascii_digit))?;
         self.push(status);

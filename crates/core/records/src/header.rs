@@ -89,7 +89,7 @@ impl Header {
         self.has_fields = true;
 
         let rest = &rest[SEPARATOR.find(rest).map_or(0, |separator| separator.end)..];
-        Some(rest.strip_prefix(' ').unwrap_or(rest))
+        Some(rest.trim_prefix(' '))
     }
 }
 

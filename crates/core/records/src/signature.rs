@@ -144,7 +144,7 @@ fn reason(message: &str) -> String {
 /// Returns the first row of `message` that has a word, without a level before it and the data behind it. Data in its middle stays.
 fn first_row(message: &str) -> &str {
     let row = worded_rows(message).next().unwrap_or(message).trim();
-    let row = row.strip_prefix("error: ").unwrap_or(row);
+    let row = row.trim_prefix("error: ");
     let Some(context) = CONTEXT.find(row) else { return row };
 
     let data = &row[context.start..];

@@ -142,7 +142,7 @@ impl Margin {
         for c in self.0.chars() {
             rest = skip_digits(rest.strip_prefix(c)?);
         }
-        (rest.len() < row.len()).then(|| rest.strip_prefix(' ').unwrap_or(rest))
+        (rest.len() < row.len()).then(|| rest.trim_prefix(' '))
     }
 }
 

@@ -423,7 +423,7 @@ fn parse_severity(text: &str) -> Option<u64> {
     }
 
     let mut buffer = [0; NAME_BUFFER_BYTES];
-    let name = normalize(text.strip_prefix("SEVERITY_NUMBER_").unwrap_or(text).as_bytes(), &mut buffer);
+    let name = normalize(text.trim_prefix("SEVERITY_NUMBER_").as_bytes(), &mut buffer);
     let (name, step) = match name {
         b"unspecified" => return Some(0),
         [name @ .., digit @ b'2'..=b'4'] => (name, digit - b'0'),

@@ -189,7 +189,7 @@ fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
         .strip_prefix('-')
         .or_else(|| parse_structured_data(rest, &mut header.structured_data))
         .unwrap_or(rest);
-    Some(Message { header, text: text.strip_prefix(' ').unwrap_or(text) })
+    Some(Message { header, text: text.trim_prefix(' ') })
 }
 
 /// Splits off a field of RFC 5424, which is empty if it is absent.
@@ -266,7 +266,7 @@ fn parse_rfc3164<'a>(
     // Ordinary text can resemble a tag, as in `ValueError: bad` and `CEF:0|Vendor`. The tag is therefore removed
     // from the text only if there is further evidence for it.
     let is_certain = !tag.proc_id.is_empty() || (after_time.is_some() && tag.rest.starts_with(' '));
-    let text = if is_certain { tag.rest.strip_prefix(' ').unwrap_or(tag.rest) } else { tag_and_text };
+    let text = if is_certain { tag.rest.trim_prefix(' ') } else { tag_and_text };
     Message { header, text }
 }
 

@@ -183,7 +183,7 @@ impl<'a> Name<'a> {
     /// Returns `true` for a name in the style of an environment variable.
     fn is_variable(&self) -> bool {
         // The `n` is that of an escaped line break.
-        let own = self.text.strip_prefix(b"n").unwrap_or(self.text);
+        let own = self.text.trim_prefix(b"n");
         !own.iter().any(u8::is_ascii_lowercase)
     }
 
@@ -243,7 +243,7 @@ impl<'a> Value<'a> {
     fn parse(after_name: &'a [u8]) -> Option<Self> {
         let name_quote = leading_quote(after_name);
         let rest = &after_name[name_quote.len()..];
-        let rest = skip_colors(rest.strip_prefix(b"]").unwrap_or(rest));
+        let rest = skip_colors(rest.trim_prefix(b"]"));
         let spaced = skip_spaces(rest);
 
         let (separator, rest) = match spaced {
@@ -500,7 +500,7 @@ fn leading_quote(text: &[u8]) -> &[u8] {
 /// {"name": "API_KEY", "value": …}    {Name:API_KEY,Value:…}    - name: API_KEY\n  value: …    <name>api.key</name><value>…
 /// ```
 fn skip_value_key(text: &[u8]) -> Option<&[u8]> {
-    let mut text = text.strip_prefix(b"</name>").unwrap_or(text);
+    let mut text = text.trim_prefix(b"</name>");
     // The letters are those of escaped line breaks.
     text = skip(text, |byte| byte.is_ascii_whitespace() || b",\\nrt\"'<".contains(&byte));
 

@@ -150,7 +150,7 @@ pub(super) fn private_key(text: &[u8], anchor: Range<usize>) -> Option<Range<usi
 
     memmem::find(&text[anchor.start.saturating_sub(LONGEST_HEADER.len())..anchor.start], b"BEGIN ")?;
     let rest = &text[anchor.end..];
-    let rest = rest.strip_prefix(b" BLOCK").unwrap_or(rest).strip_prefix(b"-----")?;
+    let rest = rest.trim_prefix(b" BLOCK").strip_prefix(b"-----")?;
 
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=\\ \t\r\n".contains(&byte);
     let mut lines = short_run(rest, is_part).split(u8::is_ascii_whitespace);

@@ -134,7 +134,7 @@ impl<'l> Line<'l> {
         match Prefix::parse_outermost(whole.as_bytes()) {
             Some(prefix) if Prefix::parse_launcher(whole.as_bytes()).is_none() => {
                 header.add_process(&whole[prefix.rank]);
-                rest = whole[prefix.len..].strip_prefix(' ').unwrap_or(&whole[prefix.len..]);
+                rest = whole[prefix.len..].trim_prefix(' ');
             }
             None if !rank.is_empty() => header.add_process(rank),
             _ => {}

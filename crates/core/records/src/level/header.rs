@@ -550,7 +550,7 @@ fn is_null(word: &[u8]) -> bool {
 }
 
 fn is_number(word: &[u8]) -> bool {
-    let word = word.strip_suffix(b"%").unwrap_or(word);
+    let word = word.trim_suffix(b"%");
     std::str::from_utf8(word).is_ok_and(|word| word.parse::<f64>().is_ok())
 }
 

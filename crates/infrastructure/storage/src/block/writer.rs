@@ -64,36 +64,25 @@ pub enum Compression {
     Strong,
 }
 
-/// Options for writing a block.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct BlockOptions {
-    /// How hard lines are compressed.
-    pub compression: Compression,
-    /// Uncompressed size of a line page in bytes. Larger pages compress better; smaller pages make single
-    /// rows cheaper to read. A page also ends when the metadata that it stores or indexes reaches a quarter of this.
-    pub line_page_bytes: usize,
-    /// Maximum rows per row group, up to 65,536. It hardly affects file size, but other engines parallelize by row group.
-    pub row_group_rows: usize,
-    /// Rows per page in the fixed columns other than `line` and `metadata`. More rows slow down single-row reads; fewer rows
-    /// enlarge the page index.
-    pub page_rows: usize,
-    /// Memory in bytes at which the line indexes are written out as a part, before the next row group. Each part
-    /// adds requests to a lookup.
-    pub index_part_bytes: usize,
-    /// Where to write time columns, template columns and field rollups.
-    pub derive: Derive,
-}
-
-impl Default for BlockOptions {
-    fn default() -> Self {
-        Self {
-            compression: Compression::Fast,
-            line_page_bytes: 256 << 10,
-            row_group_rows: MAX_ROW_GROUP_ROWS,
-            page_rows: 4096,
-            index_part_bytes: 32 << 20,
-            derive: Derive::default(),
-        }
+skald_config::with_defaults! {
+    /// Options for writing a block.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    pub struct BlockOptions {
+        /// How hard lines are compressed.
+        pub compression: Compression = Compression::Fast,
+        /// Uncompressed size of a line page in bytes. Larger pages compress better; smaller pages make single
+        /// rows cheaper to read. A page also ends when the metadata that it stores or indexes reaches a quarter of this.
+        pub line_page_bytes: usize = 256 << 10,
+        /// Maximum rows per row group, up to 65,536. It hardly affects file size, but other engines parallelize by row group.
+        pub row_group_rows: usize = MAX_ROW_GROUP_ROWS,
+        /// Rows per page in the fixed columns other than `line` and `metadata`. More rows slow down single-row reads; fewer rows
+        /// enlarge the page index.
+        pub page_rows: usize = 4096,
+        /// Memory in bytes at which the line indexes are written out as a part, before the next row group. Each part
+        /// adds requests to a lookup.
+        pub index_part_bytes: usize = 32 << 20,
+        /// Where to write time columns, template columns and field rollups.
+        pub derive: Derive = Derive::default(),
     }
 }
 

@@ -422,18 +422,14 @@ impl Stage for MatchStage {
 
 /// Returns the offset just past the selector's closing brace.
 fn find_selector_end(text: &str) -> Option<usize> {
-    let mut quoted = false;
-    let mut escaped = false;
-    for (offset, byte) in text.bytes().enumerate() {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' if quoted => escaped = true,
-            b'"' => quoted = !quoted,
-            b'}' if !quoted => return Some(offset + 1),
-            _ => {}
+    let mut rest = text;
+    loop {
+        rest = &rest[rest.find(['"', '}'])?..];
+        if rest.starts_with('}') {
+            return Some(text.len() - rest.len() + 1);
         }
+        rest = split_string_literal(rest)?.1;
     }
-    None
 }
 
 /// Parses the line filters that follow a selector.
