@@ -85,7 +85,9 @@ pub(crate) fn explain<'a>(
 
     // A loss that is not finite is the cause, unless it recovered or the attempt ended for an unrelated reason.
     if let Some(nan) = outcome.nan {
-        let is_related = !nan.recovered && findings.first().is_some_and(divergence::is_about_nan);
+        let may_follow =
+            |end: &Finding| end.kind == FindingKind::Unexplained || divergence::is_about_nan(end);
+        let is_related = !nan.recovered && findings.first().is_some_and(may_follow);
         if status == Status::Diverged || is_related {
             findings.insert(0, nan);
         } else {

@@ -26,8 +26,8 @@ use crate::lifecycle::Phase;
 
 /// An exception is a failure after 45 seconds without a step.
 const SETTLING: f64 = 4.5;
-/// A reported state is believed after a minute even if reports keep coming, as they do for a command that crashes in a loop.
-const MAX_HOLD: u32 = 6;
+/// A crash loop gets a new event after this long, which is just more than a subscription waits before it repeats a failure.
+const CRASH_LOOP_PERIOD: Duration = Duration::from_mins(16);
 /// A silent run is examined each minute, and any other that is open each 5 minutes. Both slow down with time.
 const SILENT_PERIOD: u32 = 6;
 const ROUTINE_PERIOD: u32 = 30;
@@ -289,8 +289,7 @@ impl Tracker {
                 || matches!(phase.status, Status::Waiting | Status::Retrying) =>
             {
                 let is_new = self.report_at > self.examined_at;
-                let since = if is_new { self.report_at } else { self.line_at.min(held_at) };
-                return since.plus(interval / 2).min(held_at.plus(interval * MAX_HOLD));
+                return if is_new { self.report_at } else { self.line_at.min(held_at) }.plus(interval / 2);
             }
             // While old steps arrive, an agent is catching up.
             Status::Stalled | Status::Lost | Status::Stopped
@@ -305,6 +304,22 @@ impl Tracker {
             _ => self.line_at.min(held_at),
         };
         since.plus(interval.mul_f64(SETTLING))
+    }
+
+    /// Like [`Self::settled_at`], for a crash loop whose latest event is `record`. Its first failure is believed at once, because its reports
+    /// may never pause. After that, each round would look like a recovery or another failure, so changes wait until the loop pauses.
+    pub(crate) fn loop_settled_at(
+        &self,
+        phase: Phase,
+        record: Option<Record>,
+        interval: Duration,
+    ) -> Option<Timestamp> {
+        match record.filter(|record| record.phase.status == Status::Failed) {
+            Some(record) => {
+                Some(record.time.plus(CRASH_LOOP_PERIOD).min(self.report_at.plus(interval * SILENT_PERIOD)))
+            }
+            None => (phase.status == Status::Failed).then_some(0),
+        }
     }
 
     /// Records an examination. `held_until` is set if it has found a change that has not settled.
@@ -327,10 +342,8 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
-    use skald_diagnosis::Platform;
-    use skald_formats::state_report::State;
     use skald_model::Labels;
-    use skald_model::time::{MINUTE, SECOND};
+    use skald_model::time::MINUTE;
 
     use super::*;
 
@@ -396,17 +409,18 @@ mod tests {
     }
 
     #[test]
-    fn reports_that_keep_coming_hold_a_failure_for_a_minute() {
-        let platform = Platform { state: State::Failed, ..Platform::default() };
-        let run = Run { platform: Some(platform), ..Run::default() };
-        let mut tracker = Tracker::default();
-        let is_settled = |now: &Timestamp| {
-            tracker.report_at = *now;
-            let settled_at = tracker.settled_at(&run, FAILED, false, Duration::from_secs(10), *now);
-            tracker.set_examined(Some(settled_at), *now);
-            settled_at <= *now
+    fn a_crash_loop_is_recorded_at_once_and_again_after_a_pause_or_a_period() {
+        let settled_at = |report_at, record| {
+            Tracker { report_at, ..Tracker::default() }.loop_settled_at(
+                FAILED,
+                record,
+                Duration::from_secs(10),
+            )
         };
-        assert_eq!((5..600).map(|second| second * SECOND).find(is_settled), Some(65 * SECOND));
+        let record = Record { phase: FAILED, time: MINUTE, digest: None, is_doubted: false };
+        assert_eq!(settled_at(MINUTE, None), Some(0));
+        assert_eq!(settled_at(3 * MINUTE, Some(record)), Some(4 * MINUTE));
+        assert_eq!(settled_at(30 * MINUTE, Some(record)), Some(17 * MINUTE));
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub struct Examination {
     pub uses_accounting: bool,
     /// See [`Job::intermissions`](skald_diagnosis::Job::intermissions).
     pub intermissions: Vec<TimeRange>,
+    /// See [`Job::is_crash_loop`](skald_diagnosis::Job::is_crash_loop).
+    pub is_crash_loop: bool,
     /// The labels for its events, if the streams that were read are known.
     pub labels: Option<Labels>,
 }
@@ -137,6 +139,7 @@ impl Examination {
             without_kernel: without_kernel.map(abridge),
             observed: job.map(|job| job.observed),
             intermissions: job.map_or_default(|job| job.intermissions.clone()),
+            is_crash_loop: job.is_some_and(|job| job.is_crash_loop),
             ..self
         }
     }

@@ -53,6 +53,8 @@ pub struct Job {
     /// The *intermissions*, in which the run may have had an outcome that a later start has replaced, oldest first. Each lasts from the
     /// failure of a command, or from the end of a job, until the next start. A command that has been retried has none.
     pub intermissions: Vec<TimeRange>,
+    /// Whether a command has failed [`CRASH_LOOP`] times since it last succeeded.
+    pub is_crash_loop: bool,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -86,8 +88,8 @@ impl Job {
         let mut reports = Vec::from_iter(reports);
         reports.sort();
         let intermissions = find_intermissions(&reports);
+        let is_crash_loop = stop_at_crash_loop(&mut reports);
         let reused_at = keep_newest_run(&mut reports).max(keep_newest_job(&mut reports));
-        drop_restart_of_crash_loop(&mut reports);
         let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
         let launches = Vec::from_iter(launches.map(|(time, _)| *time));
         let mut launch = find_relaunch(&reports, &launches);
@@ -163,6 +165,7 @@ impl Job {
             retries: retried.values().filter(|(_, attempt)| *attempt == last_attempt).count(),
             retried: repeated,
             intermissions,
+            is_crash_loop,
             observed,
             was_followed,
             is_repeated: false,
@@ -362,22 +365,23 @@ fn keep_newest_job(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     start
 }
 
-/// Removes the last start of a command in a [crash loop](CRASH_LOOP), so that its failure stands until a second report shows that this
-/// start has lasted or succeeded.
-fn drop_restart_of_crash_loop(reports: &mut Vec<(Timestamp, StateReport)>) {
+/// Returns `true` if the command that failed last is in a [crash loop](CRASH_LOOP). If that command has only just been started again,
+/// removes the reports of commands since its failure, which thus stands until a second report shows that the start has lasted or succeeded.
+fn stop_at_crash_loop(reports: &mut Vec<(Timestamp, StateReport)>) -> bool {
     let commands = reports.iter().rev().filter(|(_, report)| is_command(report));
-    let Some((_, failure)) = commands.clone().find(|(_, report)| report.state == State::Failed) else {
-        return;
+    let Some((end, failure)) = commands.clone().find(|(_, report)| report.state == State::Failed) else {
+        return false;
     };
-    let own = commands.filter(|(_, report)| report.part == failure.part);
+    let mut own = commands.filter(|(_, report)| report.part == failure.part);
 
     let streak = own.clone().map(|(_, report)| report).take_while(|report| report.state != State::Succeeded);
     let crashes = streak.filter(|report| report.state == State::Failed).map(|report| &report.command_id);
-    if BTreeSet::from_iter(crashes).len() >= CRASH_LOOP {
-        let starts = own.take_while(|(time, report)| is_launch(*time, report));
-        let restarts = BTreeSet::from_iter(starts.map(|(_, report)| report.command_id.clone()));
-        reports.retain(|(_, report)| !restarts.contains(&report.command_id));
+    let is_crash_loop = BTreeSet::from_iter(crashes).len() >= CRASH_LOOP;
+    if is_crash_loop && own.next().is_some_and(|(time, report)| is_launch(*time, report)) {
+        let end = *end;
+        reports.retain(|(time, report)| *time <= end || !is_command(report));
     }
+    is_crash_loop
 }
 
 /// Returns `true` for a report that was written as its attempt started, whose `time` is more exact than `start_second`.

@@ -358,6 +358,30 @@ fn the_tenth_crash_stands_until_a_restart_has_lasted() {
 }
 
 #[test]
+fn the_crashes_of_a_command_count_although_other_jobs_run_in_between() {
+    let round = |number: i64| {
+        let train = launched_as(&number.to_string(), command("a", 0, 40 * number + 20, 2));
+        with_launches([
+            in_other_job(launched_as(&format!("b{number}"), command("b", 0, 40 * number, 0))),
+            train,
+        ])
+    };
+    let mut reports = Vec::from_iter((0..=10).flat_map(round));
+    reports.pop();
+    let job = Job::new(reports).unwrap();
+    assert_eq!((job.is_crash_loop, job.latest().exit_code), (true, Some(2)));
+}
+
+#[test]
+fn a_lasting_nan_explains_an_exit_that_nothing_else_does() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=1 loss=0.5").line(2.0, "", "step=2 loss=nan");
+    let reports = [command("a", 0, 0, 1)];
+    assert!(log.reported(&reports, 15).cause.starts_with("the loss became NaN"));
+    assert_run(&log.fail(9.0, "").reported(&reports, 15), "failed code: KeyError");
+}
+
+#[test]
 fn an_intermission_follows_a_failure_or_a_job_unless_the_command_is_retried() {
     let intermission = TimeRange::new(10 * SECOND, 20 * SECOND);
     for (exit_code, next, expected) in [

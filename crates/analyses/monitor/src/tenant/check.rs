@@ -75,14 +75,11 @@ impl Tenant {
             {
                 settled_at = settled_at.max(resumed_at.plus(interval * RECONNECTION));
             }
-            let is_held = settled_at > now && record.is_none_or(|record| record.phase != state.phase);
-            if is_held || !state.phase.has_ended {
-                since = since.min(locator.first);
-            }
-            if is_held {
-                held_until = held_until.max(Some(settled_at));
-                continue;
-            }
+            let in_loop =
+                tracker.loop_settled_at(state.phase, record, interval).filter(|_| examination.is_crash_loop);
+            settled_at = in_loop.unwrap_or(settled_at);
+            let is_held = settled_at > now
+                && (in_loop.is_some() || record.is_none_or(|record| record.phase != state.phase));
 
             // A process that has new lines may also have old trials.
             let mut novelty = tracker.novelty();
@@ -96,13 +93,19 @@ impl Tenant {
             {
                 novelty = Novelty::History;
             }
-            if novelty == Novelty::News
-                && !self.record_missed_failures(&analyzer, examination, tracker).await?
-            {
+
+            // A script that starts job after job may never settle. Only its latest failures can still turn out to be retried.
+            let until = if is_held { tracker.own_time(now).minus(interval) } else { Timestamp::MAX };
+            let is_behind = novelty == Novelty::News
+                && !self.record_missed_failures(&analyzer, examination, tracker, until).await?;
+            if is_held || is_behind || !state.phase.has_ended {
                 since = since.min(locator.first);
-                held_until = held_until.max(Some(now));
+            }
+            if is_held || is_behind {
+                held_until = held_until.max(Some(if is_behind { now } else { settled_at }));
                 continue;
             }
+
             tracker.intermissions.extend(examination.intermissions.last().map(|last| (trial, last.end)));
             let record = self.record(&analyzer, examination, state, tracker, novelty).await?;
             needs_second_look |=
@@ -139,14 +142,16 @@ impl Tenant {
     }
 
     /// Writes the events of the failures that came and went between two examinations, as when a script starts its next trial at once.
-    /// Returns `false` if it has left some for the next check.
+    /// Ignores the intermissions that end after `until`. Returns `false` if it has left others for the next check.
     async fn record_missed_failures(
         &mut self,
         analyzer: &Analyzer,
         examination: &Examination,
         tracker: &mut Tracker,
+        until: Timestamp,
     ) -> Result<bool> {
         let Examination { locator, intermissions, .. } = examination;
+        let intermissions = &intermissions[..intermissions.partition_point(|range| range.end <= until)];
         let trial = trial(examination);
         let mut examined = tracker.intermissions.get(&trial).copied();
         if intermissions.last().map(|last| last.end) <= examined {

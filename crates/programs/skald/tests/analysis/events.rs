@@ -194,17 +194,29 @@ fn a_failure_is_recorded_after_more_jobs_than_one_check_examines() {
     server.wait_for_events("7", &["started running", "ended failed", "ended succeeded"]);
 }
 
-#[test]
-fn a_loop_of_crashes_is_sent_while_it_goes_on() {
+/// Runs the `script` of round after round under one `job_id`, without a pause, until a message has `text`.
+fn repeat_until_sent(script: impl Fn(usize) -> String, text: &str) {
     let webhook = Webhook::start();
     let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
     let address = format!("--addr=http://{}", server.address());
     std::thread::scope(|scope| {
-        let receiver = scope.spawn(|| webhook.wait_for_text("exited with code 2"));
-        while !receiver.is_finished() {
-            skald(&["push", &address, "--label=job_id=7", "--exec", "sh", "-c", "exit 2"]).output().unwrap();
+        let receiver = scope.spawn(|| webhook.wait_for_text(text));
+        for round in (0..).take_while(|_| !receiver.is_finished()) {
+            skald(&["push", &address, "--label=job_id=7", "--exec", "sh", "-c", &script(round)])
+                .output()
+                .unwrap();
         }
     });
+}
+
+#[test]
+fn a_loop_of_crashes_is_sent_while_it_goes_on() {
+    repeat_until_sent(|_| "exit 2".to_owned(), "exited with code 2");
+}
+
+#[test]
+fn a_failure_is_sent_while_its_sweep_goes_on() {
+    repeat_until_sent(|round| format!("test {round} != 3 || exit 2"), "exited with code 2");
 }
 
 #[test]
