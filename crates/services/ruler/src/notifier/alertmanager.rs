@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
-use http::{Method, StatusCode};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
 use skald_http_client::settings::{BasicAuth, CredentialSettings, SettingsError, TlsConfig, parse_url};
-use skald_http_client::{
-    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host, strip_userinfo,
-};
+use skald_http_client::{Authorization, HttpClient, SrvRecord, lookup_srv, printable_host, strip_userinfo};
 use skald_model::{Labels, TenantId};
 use skald_rpc::health::{Condition, Fault};
 use skald_runtime::{Backoff, Clock, LogThrottle};
@@ -26,7 +23,7 @@ use url::Url;
 
 use super::PostableAlert;
 use crate::config::{AlertmanagerClient, AlertmanagerConfig};
-use crate::endpoint::{ORG_ID, org_id};
+use crate::endpoint::{ORG_ID, org_id, post};
 use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
 
@@ -277,24 +274,11 @@ impl Alertmanager {
     }
 
     async fn post(&self, url: Url, body: Bytes) -> anyhow::Result<()> {
-        let mut headers = HeaderMap::new();
-        if let Some(authorization) = &self.authorization {
-            headers.insert(AUTHORIZATION, authorization.header().await?);
-        }
-
-        let request = Request { method: Method::POST, url, headers, body };
-        let post = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {});
-        let response = tokio::time::timeout(self.timeout, post)
-            .await
-            .map_err(|_| anyhow!("request timed out after {:?} (notification_timeout)", self.timeout))?;
-        let Err(error) = response else { return Ok(()) };
-
-        if error.status() == Some(StatusCode::UNAUTHORIZED)
-            && let Some(authorization) = &self.authorization
-        {
-            authorization.invalidate_token().await;
-        }
-        Err(error.into())
+        let response =
+            tokio::time::timeout(self.timeout, post(&self.http, self.authorization.as_ref(), &url, body))
+                .await
+                .map_err(|_| anyhow!("request timed out after {:?} (notification_timeout)", self.timeout))?;
+        Ok(response?)
     }
 }
 

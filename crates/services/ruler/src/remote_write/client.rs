@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, StatusCode};
+use http::StatusCode;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
 use skald_http_client::settings::{CredentialSettings, parse_headers, parse_url};
-use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, strip_userinfo};
+use skald_http_client::{Authorization, Error, HttpClient, strip_userinfo};
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Backoff, LogThrottle};
 use skald_secret::SecretUrl;
@@ -21,7 +21,7 @@ use url::Url;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
-use crate::endpoint::{ORG_ID, org_id};
+use crate::endpoint::{ORG_ID, org_id, post, request_error};
 use crate::memory::{Account, Reservation};
 use crate::metrics::WriteMetrics;
 
@@ -233,12 +233,13 @@ impl WriteClient {
         let samples = series.len() as u64;
         let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
         let compressed = snap::raw::Encoder::new().compress_vec(&request);
-        let body = Bytes::from(compressed.map_err(|e| self.request_error(&e))?);
+        let body = Bytes::from(compressed.map_err(|e| request_error(&self.url, &e))?);
 
         let backoff = Backoff { min: self.queue.min_backoff, max: self.queue.max_backoff };
         let mut failures = 0;
         loop {
-            let Err(error) = self.send_once(body.clone()).await else {
+            let Err(error) = post(&self.http, self.authorization.as_ref(), &self.url, body.clone()).await
+            else {
                 self.sent.inc_by(samples);
                 return Ok(());
             };
@@ -253,32 +254,6 @@ impl WriteClient {
             }
             let delay = backoff.delay(failures).max(error.retry_after().unwrap_or_default());
             tokio::time::sleep(delay).await;
-        }
-    }
-
-    async fn send_once(&self, body: Bytes) -> Result<(), Error> {
-        let mut headers = HeaderMap::new();
-        if let Some(authorization) = &self.authorization {
-            headers.insert(AUTHORIZATION, authorization.header().await.map_err(|e| self.request_error(&e))?);
-        }
-
-        let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
-        let Err(error) = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await else {
-            return Ok(());
-        };
-
-        if error.status() == Some(StatusCode::UNAUTHORIZED)
-            && let Some(authorization) = &self.authorization
-        {
-            authorization.invalidate_token().await;
-        }
-        Err(error)
-    }
-
-    fn request_error(&self, error: &impl ToString) -> Error {
-        Error::InvalidResponse {
-            path: SecretUrl::new(self.url.path()).to_string(),
-            reason: error.to_string(),
         }
     }
 
