@@ -55,19 +55,24 @@ pub fn apply_range_limits(
         range.start = range.start.max(oldest);
     }
 
-    let length = range.end.saturating_sub(range.start);
-    if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
-        return Err(refusal(
-            limits,
-            "max_query_length",
-            format!(
-                "the query time range exceeds the limit (query length: {}, limit: {})",
-                format_go_duration(length),
-                format_prometheus_duration(nanos(limits.max_query_length))
-            ),
-        ));
-    }
+    check_length(range, limits).map_err(|message| refusal(limits, "max_query_length", message))?;
     Ok(Some(range))
+}
+
+/// Checks that `range` is no longer than `max_query_length`.
+///
+/// # Errors
+/// Returns Loki's message.
+pub fn check_length(range: TimeRange, limits: &Limits) -> std::result::Result<(), String> {
+    let length = range.end.saturating_sub(range.start);
+    let limit = nanos(limits.max_query_length);
+    (limit == 0 || length <= limit).ok_or_else(|| {
+        format!(
+            "the query time range exceeds the limit (query length: {}, limit: {})",
+            format_go_duration(length),
+            format_prometheus_duration(limit)
+        )
+    })
 }
 
 /// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by

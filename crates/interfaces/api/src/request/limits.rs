@@ -9,8 +9,8 @@ use serde::Deserialize;
 use skald_http::config::Config;
 use skald_http::error::ApiError;
 use skald_logql::Dialect;
-use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
-use skald_model::time::{TimestampExt as _, duration, nanos};
+use skald_logql::units::parse_prometheus_duration;
+use skald_model::time::{TimestampExt as _, duration};
 use skald_model::{Limits, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::RangeQuery;
@@ -94,14 +94,7 @@ impl RequestLimits {
             range.start = range.start.max(oldest).min(range.end);
         }
 
-        let length = range.end.saturating_sub(range.start);
-        if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
-            return Err(ApiError::bad_request(format!(
-                "the query time range exceeds the limit (query length: {}, limit: {})",
-                format_go_duration(length),
-                format_prometheus_duration(nanos(limits.max_query_length))
-            )));
-        }
+        skald_logql::limits::check_length(range, limits).map_err(ApiError::bad_request)?;
         Ok(range)
     }
 
