@@ -26,7 +26,7 @@ use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use self::manifest::{Manifest, ManifestState};
 use self::rules::{RuleGroups, back_up_rules, is_selected_rule, open_rule_store, read_rules};
-use self::tables::{CopyOutcome, TableCopy, Tables, list_tables, select_tenants};
+use self::tables::{CopyOutcome, TableCopy, select_tenants};
 use crate::stores::{self, Access, default_rule_store};
 
 pub(crate) use self::manifest::{is_restoring, take_over};
@@ -79,7 +79,7 @@ struct Selection {
 impl Selection {
     /// Finds the tables and rules of the `selected` tenants (all if empty). Fails if there are none.
     async fn read(config: &Config, source: &Catalog, selected: &[String]) -> Result<Self> {
-        let Tables { readable, mut foreign } = list_tables(source).await?;
+        let stores::Tables { readable, mut foreign } = stores::list_tables(source).await?;
         foreign.retain(|tenant, _| selected.is_empty() || selected.contains(tenant));
         for (tenant, error) in &foreign {
             outln!(
@@ -91,7 +91,7 @@ impl Selection {
             Some(store) => Some(read_rules(&store, selected).await?),
             None => None,
         };
-        let tenants = select_tenants(readable, selected)?;
+        let tenants = select_tenants(readable.into_keys().collect(), selected)?;
 
         let has_rules = rules.as_ref().is_some_and(|rules| !rules.is_empty());
         ensure!(
@@ -259,7 +259,7 @@ pub(crate) async fn has_server_state(catalog: &Catalog) -> Result<bool> {
 
 async fn ensure_unused(target: &Catalog, location: &str) -> Result<()> {
     ensure!(
-        !has_server_state(target).await? && stores::list_tables(target).await?.is_empty(),
+        !has_server_state(target).await? && stores::list_tables(target).await?.readable.is_empty(),
         "{location} is or was used by a server and is not a backup; choose another location"
     );
     Ok(())

@@ -188,7 +188,15 @@ async fn ensure_tables_copied(config: &Config, catalog: &Catalog, previous: &Sto
     };
     // The future is boxed because it is large.
     match Box::pin(listing).await {
-        Ok(tables) => ensure_tables_present(config, catalog, &previous.location(), tables).await,
+        Ok(tables) => {
+            ensure_tables_present(
+                config,
+                catalog,
+                &previous.location(),
+                tables.readable.into_values().collect(),
+            )
+            .await
+        }
         Err(error) => {
             tracing::debug!(%error, "found no tables at a previous location");
             Ok(())

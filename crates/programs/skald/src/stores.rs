@@ -1,5 +1,6 @@
 //! Opens stores for offline commands and startup checks.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -65,13 +66,23 @@ pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(catalog.store().clone(), layout::ROOT))
 }
 
-/// Lists Skald's tables in a store. Skips the tables that another Delta writer created.
-pub(crate) async fn list_tables(catalog: &Catalog) -> Result<Vec<TableVersion>> {
-    let mut tables = Vec::new();
+/// The tables of a store, by tenant.
+#[derive(Default)]
+pub(crate) struct Tables {
+    pub(crate) readable: BTreeMap<String, TableVersion>,
+    /// The tables that another Delta writer created, each with the reason why Skald cannot read it.
+    pub(crate) foreign: BTreeMap<String, table::Error>,
+}
+
+/// Lists the tables in `catalog`.
+pub(crate) async fn list_tables(catalog: &Catalog) -> Result<Tables> {
+    let mut tables = Tables::default();
     for tenant in catalog.tenants().await? {
         match TableVersion::read(catalog, &tenant).await {
-            Err(table::Error::Foreign { .. }) => {}
-            table => tables.extend(table?),
+            Err(error @ table::Error::Foreign { .. }) => {
+                tables.foreign.insert(tenant.to_string(), error);
+            }
+            table => tables.readable.extend(table?.map(|table| (tenant.to_string(), table))),
         }
     }
     Ok(tables)

@@ -16,7 +16,7 @@ use super::manifest::{Manifest, ManifestState};
 use super::merge::merge_table;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::searches::restore_searches;
-use super::tables::{CopyOutcome, TableCopy, list_tables};
+use super::tables::{CopyOutcome, TableCopy};
 use crate::servers::{self, Change};
 use crate::stores::{self, Access, default_rule_store};
 
@@ -100,7 +100,7 @@ impl<'a> Source<'a> {
         let manifest = Manifest::read_or(&catalog, ManifestState::Complete).await?;
         ensure!(manifest.state == ManifestState::Complete, "the copy in {location} is unfinished");
 
-        let mut tenants = list_tables(&catalog).await?.readable;
+        let mut tenants = BTreeSet::from_iter(stores::list_tables(&catalog).await?.readable.into_keys());
         tenants.extend(manifest.tables.keys().cloned());
         tenants.retain(|tenant| selected.is_empty() || selected.contains(tenant));
         for tenant in selected.iter().filter(|tenant| !tenants.contains(*tenant)) {

@@ -1,37 +1,13 @@
 //! Copies tables between two stores, and prints the progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use skald_model::TenantId;
 use skald_storage::table::{self, Catalog, MirrorMode, Shrinkage};
 
-use crate::stores;
-
 const PROGRESS_TEMPLATE: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left";
-
-/// The tables of a store, by tenant.
-#[derive(Default)]
-pub(super) struct Tables {
-    pub(super) readable: BTreeSet<String>,
-    /// The tables that are not in Skald's format, each with the reason.
-    pub(super) foreign: BTreeMap<String, table::Error>,
-}
-
-/// Lists the tables in `catalog`.
-pub(super) async fn list_tables(catalog: &Catalog) -> Result<Tables> {
-    let mut tables = Tables::default();
-    for tenant in catalog.tenants().await? {
-        match stores::TableVersion::read(catalog, &tenant).await {
-            Err(error @ table::Error::Foreign { .. }) => {
-                tables.foreign.insert(tenant.to_string(), error);
-            }
-            table => tables.readable.extend(table?.map(|table| table.tenant.to_string())),
-        }
-    }
-    Ok(tables)
-}
 
 /// Returns the `selected` tenants, or `all` if none are selected.
 pub(super) fn select_tenants(all: BTreeSet<String>, selected: &[String]) -> Result<BTreeSet<String>> {

@@ -85,7 +85,7 @@ async fn wait_for(member: &str, catalog: &Catalog, process: &ProcessStatus) -> R
 async fn is_initialized(catalog: &Catalog) -> Result<bool> {
     // A copy marks the store as restoring before it writes the first table. Checking for tables first
     // therefore ensures that, if they come from an unfinished copy, the second check sees that mark.
-    let has_content = has_marker(catalog).await? || !stores::list_tables(catalog).await?.is_empty();
+    let has_content = has_marker(catalog).await? || !stores::list_tables(catalog).await?.readable.is_empty();
     Ok(has_content && !backup::is_restoring(catalog).await?)
 }
 
