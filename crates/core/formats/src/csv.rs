@@ -33,7 +33,7 @@ pub fn write_field(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 fn is_formula(text: &[u8]) -> bool {
-    let is_number = || std::str::from_utf8(text).is_ok_and(|text| text.parse::<f64>().is_ok());
+    let is_number = || str::from_utf8(text).is_ok_and(|text| text.parse::<f64>().is_ok());
     text.trim_ascii_start().first().is_some_and(|first| FORMULA_STARTS.contains(first)) && !is_number()
 }
 

@@ -215,7 +215,7 @@ fn to_char(code: i64) -> char {
 /// Truncates `text` to `spec.precision` characters.
 fn truncate<'t>(spec: &Spec, text: &'t [u8]) -> &'t [u8] {
     let Some(precision) = spec.precision else { return text };
-    let len = match std::str::from_utf8(text) {
+    let len = match str::from_utf8(text) {
         Ok(text) => text.char_indices().nth(precision).map_or(text.len(), |(offset, _)| offset),
         Err(_) => precision.min(text.len()),
     };

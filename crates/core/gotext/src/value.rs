@@ -73,9 +73,9 @@ impl Text<'_> {
 
     /// Returns the longest valid UTF-8 prefix, for functions that operate on characters.
     pub fn as_str(&self) -> &str {
-        match std::str::from_utf8(self.bytes()) {
+        match str::from_utf8(self.bytes()) {
             Ok(text) => text,
-            Err(e) => std::str::from_utf8(&self.bytes()[..e.valid_up_to()]).unwrap_or_default(),
+            Err(e) => str::from_utf8(&self.bytes()[..e.valid_up_to()]).unwrap_or_default(),
         }
     }
 }

@@ -116,8 +116,8 @@ impl<'a> LabelsRef<'a> {
             let (name, after) = split_str(rest)?;
             let (value, after) = split_str(after)?;
             if !is_ascii {
-                std::str::from_utf8(name).ok()?;
-                std::str::from_utf8(value).ok()?;
+                str::from_utf8(name).ok()?;
+                str::from_utf8(value).ok()?;
             }
             rest = after;
         }
@@ -143,7 +143,7 @@ impl<'a> LabelsRef<'a> {
     /// Returns the value of the label `name`, if present.
     pub fn get(self, name: &str) -> Option<&'a str> {
         let (_, value) = self.iter_bytes().find(|(found, _)| *found == name.as_bytes())?;
-        std::str::from_utf8(value).ok()
+        str::from_utf8(value).ok()
     }
 
     /// Divides the set into the labels whose names sort before `name`, and the others.
@@ -191,7 +191,7 @@ impl<'a> Iterator for Iter<'a> {
         let (name, rest) = split_str(self.0)?;
         let (value, rest) = split_str(rest)?;
         self.0 = rest;
-        Some((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?))
+        Some((str::from_utf8(name).ok()?, str::from_utf8(value).ok()?))
     }
 }
 

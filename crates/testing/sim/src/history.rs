@@ -43,7 +43,7 @@ impl Entry {
 
 /// Extracts the entry ID from a log line.
 pub fn parse_entry_id(line: &[u8]) -> Option<u64> {
-    std::str::from_utf8(line).ok()?.strip_circumfix("entry ", " of many")?.parse().ok()
+    str::from_utf8(line).ok()?.strip_circumfix("entry ", " of many")?.parse().ok()
 }
 
 /// Builds a push request for `entries`. Every third entry gets structured metadata.

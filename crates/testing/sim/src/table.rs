@@ -81,7 +81,7 @@ fn parse_row(row: &Row) -> Option<Entry> {
     };
     let Field::Int(nanos) = field(row, "nanos")? else { return None };
 
-    let labels = std::str::from_utf8(bytes_field(row, "labels")?).ok()?;
+    let labels = str::from_utf8(bytes_field(row, "labels")?).ok()?;
     let app = APPS.iter().position(|app| labels.contains(&format!("\"app\":\"{app}\"")))?;
     let id = parse_entry_id(bytes_field(row, "line")?)?;
     Some(Entry { id, app, timestamp: micros * 1000 + i64::from(*nanos) })

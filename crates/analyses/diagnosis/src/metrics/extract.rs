@@ -593,7 +593,7 @@ fn apply_unit(value: f64, unit: &[u8]) -> f64 {
 
 #[inline]
 fn parse_float(bytes: &[u8]) -> Option<f64> {
-    let text = std::str::from_utf8(bytes).ok()?;
+    let text = str::from_utf8(bytes).ok()?;
     if text.contains(',') { text.replace(',', "").parse().ok() } else { text.parse().ok() }
 }
 

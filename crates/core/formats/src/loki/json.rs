@@ -517,7 +517,7 @@ fn read_rfc3339(reader: &mut Reader<'_>, scratch: &mut Vec<u8>) -> Result<Timest
     let offset = reader.offset();
     scratch.clear();
     reader.read_string(scratch, "a timestamp string")?;
-    let timestamp = std::str::from_utf8(scratch).ok().and_then(rfc3339::parse_saturating);
+    let timestamp = str::from_utf8(scratch).ok().and_then(rfc3339::parse_saturating);
     timestamp.ok_or_else(|| SyntaxError::new(offset, "a timestamp in RFC 3339"))
 }
 

@@ -181,7 +181,7 @@ impl<'a> Decoder<'a> {
 
         // Unless the decoder emulates Loki, it leaves invalid UTF-8 for the distributor to replace.
         if self.malformed.is_none()
-            && let Err(e) = std::str::from_utf8(&self.body[labels.clone()])
+            && let Err(e) = str::from_utf8(&self.body[labels.clone()])
         {
             return Err(ProtobufError::InvalidLabels(e.valid_up_to() + 1));
         }

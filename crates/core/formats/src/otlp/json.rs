@@ -438,16 +438,7 @@ fn parse_id(text: &[u8]) -> Option<Vec<u8>> {
     if text.len() > MAX_ID_BYTES {
         return None;
     }
-    let hex: Option<Vec<u8>> = text.chunks(2).map(parse_hex_byte).collect();
-    hex.or_else(|| parse_base64_id(text))
-}
-
-#[inline]
-fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
-    let &[high, low] = digits else { return None };
-    let high = char::from(high).to_digit(16)?;
-    let low = char::from(low).to_digit(16)?;
-    Some((high << 4 | low) as u8)
+    hex::decode(text).ok().or_else(|| parse_base64_id(text))
 }
 
 fn parse_base64_id(text: &[u8]) -> Option<Vec<u8>> {

@@ -557,7 +557,7 @@ impl Input<'_> {
         }
 
         if let Some(sample) = sample {
-            *sample = to_sample(std::str::from_utf8(value).ok()?)?;
+            *sample = to_sample(str::from_utf8(value).ok()?)?;
         }
 
         let mut signature = 0;

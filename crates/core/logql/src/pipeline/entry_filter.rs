@@ -219,7 +219,7 @@ impl Operand {
                 Condition::Compares { .. } => return None,
             },
         };
-        Some(vec![std::str::from_utf8(text).ok()?.to_owned()])
+        Some(vec![str::from_utf8(text).ok()?.to_owned()])
     }
 
     #[inline]
@@ -356,7 +356,7 @@ impl Field {
         match &self.condition {
             Condition::Equals(expected) => value.eq_ignore_ascii_case(expected),
             Condition::Compares { quantity, op, operand } => {
-                let amount = std::str::from_utf8(value).ok().and_then(|text| quantity.read(text));
+                let amount = str::from_utf8(value).ok().and_then(|text| quantity.read(text));
                 amount.is_some_and(|amount| op.compare(&amount, operand))
             }
             Condition::Matches(regex) => regex.is_match(value),

@@ -85,7 +85,7 @@ impl Filter {
     #[inline]
     pub(crate) fn test_value(&self, value: &[u8]) -> Option<bool> {
         match self {
-            Filter::Compare(_, op, operand) => compare(std::str::from_utf8(value).ok()?, *op, *operand).ok(),
+            Filter::Compare(_, op, operand) => compare(str::from_utf8(value).ok()?, *op, *operand).ok(),
             Filter::Matcher(_, matcher) => Some(matcher.matches_bytes(value)),
             Filter::Ip { negated, addresses, .. } => Some(addresses.is_match(value) != *negated),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,

@@ -88,7 +88,7 @@ fn leading_candidate(text: &[u8]) -> Option<&[u8]> {
 }
 
 fn parse_address(text: &[u8]) -> Option<IpAddr> {
-    std::str::from_utf8(text).ok()?.parse().ok()
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Returns `true` if `text` starts with one to three digits and a period.

@@ -368,7 +368,7 @@ impl EntryState {
 
     fn value_str(&self, span: BufferRange) -> &str {
         // Values are validated as UTF-8 when they are set.
-        std::str::from_utf8(&self.values[span.start as usize..][..span.len as usize]).unwrap_or_default()
+        str::from_utf8(&self.values[span.start as usize..][..span.len as usize]).unwrap_or_default()
     }
 
     /// Returns the value of a label.
@@ -394,7 +394,7 @@ impl EntryState {
         }
 
         let start = self.values.len() as u32;
-        match std::str::from_utf8(value) {
+        match str::from_utf8(value) {
             Ok(_) => self.values.extend_from_slice(value),
             Err(_) => self.values.extend_from_slice(String::from_utf8_lossy(value).as_bytes()),
         }

@@ -168,7 +168,7 @@ impl<'l> Scanner<'l> {
 
 /// Returns `true` if `key` is valid UTF-8 without replacement characters.
 fn is_valid_key(key: &[u8]) -> bool {
-    std::str::from_utf8(key).is_ok_and(|k| !k.contains(char::REPLACEMENT_CHARACTER))
+    str::from_utf8(key).is_ok_and(|k| !k.contains(char::REPLACEMENT_CHARACTER))
 }
 
 #[cfg(test)]

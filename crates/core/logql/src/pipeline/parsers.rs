@@ -377,7 +377,7 @@ fn decode_logfmt_value<'v>(value: Value<'v>, scratch: &'v mut Vec<u8>) -> &'v [u
         }
     }
 
-    if let Ok(text) = std::str::from_utf8(scratch)
+    if let Ok(text) = str::from_utf8(scratch)
         && text.contains(char::REPLACEMENT_CHARACTER)
     {
         *scratch = text.replace(char::REPLACEMENT_CHARACTER, " ").into_bytes();

@@ -131,7 +131,7 @@ impl Prefilter {
     /// Returns `true` if `value` certainly fails the filter. The parser may rewrite escapes and non-ASCII
     /// characters, so values with either are never rejected.
     fn rejects_value(&self, value: &[u8]) -> bool {
-        let Ok(text) = std::str::from_utf8(value) else { return false };
+        let Ok(text) = str::from_utf8(value) else { return false };
         text.is_ascii() && !text.contains('\\') && self.filter.rejects_value(text)
     }
 }

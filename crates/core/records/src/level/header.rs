@@ -348,7 +348,7 @@ impl<'a> Header<'a> {
         }
 
         let priority: u8 =
-            std::str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < SYSLOG_PRIORITIES)?;
+            str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < SYSLOG_PRIORITIES)?;
         Scale::Syslog.level(i64::from(priority % 8))
     }
 
@@ -551,7 +551,7 @@ fn is_null(word: &[u8]) -> bool {
 
 fn is_number(word: &[u8]) -> bool {
     let word = word.trim_suffix(b"%");
-    std::str::from_utf8(word).is_ok_and(|word| word.parse::<f64>().is_ok())
+    str::from_utf8(word).is_ok_and(|word| word.parse::<f64>().is_ok())
 }
 
 /// Returns `true` if `text` starts with a measurement, such as `0.01` or `1e-4`, rather than an error code.

@@ -102,7 +102,7 @@ pub(super) enum Scale {
 
 impl Scale {
     pub(super) fn parse(self, digits: &[u8]) -> Option<Level> {
-        let number = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        let number = str::from_utf8(digits).ok()?.parse().ok()?;
         self.level(number)
     }
 

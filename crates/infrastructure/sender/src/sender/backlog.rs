@@ -575,7 +575,7 @@ fn decode_record(id: RecordId, mut rest: &[u8]) -> Option<Record<'_>> {
 fn take_text(rest: &mut &[u8]) -> Option<Arc<str>> {
     let length = usize::try_from(take_varint(rest)?).ok()?;
     let bytes = rest.split_off(..length)?;
-    std::str::from_utf8(bytes).ok().map(Arc::from)
+    str::from_utf8(bytes).ok().map(Arc::from)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn decompress_parts<const N: usize>(
 
 /// Consumes a length-prefixed UTF-8 string from the start of `rest`.
 pub(crate) fn take_string(rest: &mut &[u8]) -> Option<String> {
-    std::str::from_utf8(take_length_prefixed(rest)?).ok().map(str::to_owned)
+    str::from_utf8(take_length_prefixed(rest)?).ok().map(str::to_owned)
 }
 
 /// Bounds-checked sequential reader of little-endian integers and varints.

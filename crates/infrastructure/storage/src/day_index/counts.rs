@@ -100,7 +100,7 @@ impl CountTable {
     fn decode_record<'a>(&self, mut rest: &'a [u8], block_start: Timestamp) -> Option<BlockCounts<'a>> {
         let mut excluded_names = Vec::new();
         for _ in 0..take_varint(&mut rest)? {
-            excluded_names.push(std::str::from_utf8(take_length_prefixed(&mut rest)?).ok()?);
+            excluded_names.push(str::from_utf8(take_length_prefixed(&mut rest)?).ok()?);
         }
 
         let mut classes = Vec::new();

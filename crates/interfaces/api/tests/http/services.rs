@@ -390,7 +390,7 @@ pub struct TestResponse {
 
 impl TestResponse {
     pub fn text(&self) -> &str {
-        std::str::from_utf8(&self.body).unwrap().trim_end()
+        str::from_utf8(&self.body).unwrap().trim_end()
     }
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |v| v.to_str().unwrap())

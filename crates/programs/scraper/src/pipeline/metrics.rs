@@ -140,7 +140,7 @@ fn to_number(value: ValueRef<'_>) -> Option<f64> {
         ValueRef::Number(number) => Some(number),
         ValueRef::Bool(flag) => Some(if flag { 1.0 } else { 0.0 }),
         ValueRef::Text(text) => {
-            let text = std::str::from_utf8(text).ok()?;
+            let text = str::from_utf8(text).ok()?;
             if let Ok(number) = text.parse() {
                 return Some(number);
             }

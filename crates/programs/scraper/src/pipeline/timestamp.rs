@@ -71,7 +71,7 @@ impl TimeFormat {
     }
 
     pub(super) fn parse(&self, text: &[u8], now: Timestamp) -> Option<Timestamp> {
-        let text = std::str::from_utf8(text).ok()?;
+        let text = str::from_utf8(text).ok()?;
         match self {
             Self::Rfc3339 => rfc3339::parse(text.as_bytes()),
             Self::UnixUnits(nanos) => text.parse::<i64>().ok()?.checked_mul(*nanos),

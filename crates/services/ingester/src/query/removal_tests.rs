@@ -140,7 +140,7 @@ proptest! {
         let found = query_logs(&memtables, &compiled, &query, &task, &Default::default(), &mut reservation, &cancellation).unwrap().entries;
         let position = |names: &[&str], name: &str| names.iter().position(|x| *x == name).unwrap();
         let row = |e: &skald_model::LogEntry| {
-            let line = std::str::from_utf8(&e.line).unwrap();
+            let line = str::from_utf8(&e.line).unwrap();
             (position(&APPS, e.labels.stream.get("app").unwrap()), e.timestamp, position(&LINES, line))
         };
         // The log query returns every retained entry exactly once.

@@ -133,7 +133,7 @@ pub(crate) struct Payload {
 /// Splits a payload. Returns `None` if its tenant or stamp is invalid.
 pub(crate) fn decode_payload(payload: &Bytes) -> Option<Payload> {
     let name_end = 1 + usize::from(*payload.first()?);
-    let name = std::str::from_utf8(payload.get(1..name_end)?).ok()?;
+    let name = str::from_utf8(payload.get(1..name_end)?).ok()?;
     let tenant = TenantId::new(name).ok()?;
 
     let rest = payload.get(name_end..)?;

@@ -71,7 +71,7 @@ fn oracle(body: &[u8]) -> Option<Normalized> {
         .streams
         .into_iter()
         .map(|s| {
-            std::str::from_utf8(&s.labels).ok()?;
+            str::from_utf8(&s.labels).ok()?;
             let entries = s.entries.into_iter().map(|e| {
                 let time = match e.timestamp {
                     None => NO_TIMESTAMP,

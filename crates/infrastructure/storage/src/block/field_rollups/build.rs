@@ -272,7 +272,7 @@ impl<'g> FieldRows<'g> {
             Some(value) => encoded.extend(b":".iter().chain(value)),
             None => {}
         }
-        Some(Labels::from_pairs([(VALUE_NAME, std::str::from_utf8(&encoded).ok()?)]))
+        Some(Labels::from_pairs([(VALUE_NAME, str::from_utf8(&encoded).ok()?)]))
     }
 }
 

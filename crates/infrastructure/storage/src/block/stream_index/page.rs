@@ -327,7 +327,7 @@ impl StreamPage {
         let named = self.pair_ids_for_name(name);
         let pair_id = self.stream_pair_ids(ordinal).find(|pair_id| named.contains(pair_id))?;
         let (_, value) = self.pair_bytes(pair_id);
-        std::str::from_utf8(value).ok()
+        str::from_utf8(value).ok()
     }
 
     pub(super) fn extent(&self, ordinal: u32) -> StreamExtent {
@@ -366,7 +366,7 @@ fn decode_pair_ends(reader: &mut ByteReader<'_>, pair_count: usize) -> Result<Ve
         // The name, and then the value.
         for _ in 0..2 {
             let len = usize::try_from(reader.varint()?).map_err(|_| malformed_labels())?;
-            std::str::from_utf8(reader.take(len)?).map_err(|_| malformed_labels())?;
+            str::from_utf8(reader.take(len)?).map_err(|_| malformed_labels())?;
         }
         pair_ends.push((total_len - reader.rest.len()) as u32);
     }

@@ -39,7 +39,7 @@ impl FieldReader for PairReader {
         if line.starts_with(b"?") {
             return LineFormat::Unknown;
         }
-        for (name, value) in Self::pairs(std::str::from_utf8(line).unwrap()) {
+        for (name, value) in Self::pairs(str::from_utf8(line).unwrap()) {
             let index = self.fields.iter().position(|field| field.name == name).unwrap_or(self.fields.len());
             if index == Self::MAX_FIELDS {
                 values.clear();

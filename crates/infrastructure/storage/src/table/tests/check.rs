@@ -19,7 +19,7 @@ struct LevelReader<const BUG: char>;
 impl<const BUG: char> FieldReader for LevelReader<BUG> {
     fn read(&mut self, line: &[u8], values: &mut FieldValues) -> LineFormat {
         values.clear();
-        match std::str::from_utf8(line).unwrap().strip_prefix("level=") {
+        match str::from_utf8(line).unwrap().strip_prefix("level=") {
             Some(level) if !level.starts_with(BUG) => values.push(0, level.as_bytes()),
             Some(_) if BUG == 'v' => values.push(0, b"another"),
             Some(level) if BUG == 'e' => {

@@ -98,6 +98,6 @@ async fn commits_match_delta_rs_output() {
     for (version, expected) in [(0, FIRST_COMMIT), (4, REWRITE)] {
         let path = Path::from(format!("tables/fake/_delta_log/{version:020}.json"));
         let commit = store.get(&path).await.unwrap().bytes().await.unwrap();
-        assert_eq!(normalize(std::str::from_utf8(&commit).unwrap()), normalize(expected));
+        assert_eq!(normalize(str::from_utf8(&commit).unwrap()), normalize(expected));
     }
 }

@@ -91,7 +91,7 @@ impl Message {
     fn decode(file: &[u8]) -> Self {
         let end = file.windows(2).position(|pair| pair == b"\n\n").unwrap();
         let mut headers = HeaderMap::new();
-        for line in std::str::from_utf8(&file[..end]).unwrap().lines() {
+        for line in str::from_utf8(&file[..end]).unwrap().lines() {
             let (name, value) = line.split_once(": ").unwrap();
             headers.append(name.parse::<HeaderName>().unwrap(), value.parse().unwrap());
         }

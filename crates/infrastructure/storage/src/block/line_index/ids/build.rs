@@ -378,7 +378,7 @@ impl PostingLists {
 pub(super) fn has_escapes(lines: &[u8]) -> bool {
     memmem::find_iter(lines, br"\u00").any(|offset| {
         // The two hexadecimal digits after `\u00` are the escaped byte.
-        let digits = lines.get(offset + 4..offset + 6).and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = lines.get(offset + 4..offset + 6).and_then(|digits| str::from_utf8(digits).ok());
         digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(RequiredValue::is_verbatim)
     })
 }
