@@ -55,18 +55,17 @@ pub fn apply_range_limits(
         range.start = range.start.max(oldest);
     }
 
-    check_length(range, limits).map_err(|message| refusal(limits, "max_query_length", message))?;
+    if let Some(message) = length_violation(range, limits) {
+        return Err(refusal(limits, "max_query_length", message));
+    }
     Ok(Some(range))
 }
 
-/// Checks that `range` is no longer than `max_query_length`.
-///
-/// # Errors
-/// Returns Loki's message.
-pub fn check_length(range: TimeRange, limits: &Limits) -> std::result::Result<(), String> {
+/// Returns Loki's message if `range` is longer than `max_query_length`.
+pub fn length_violation(range: TimeRange, limits: &Limits) -> Option<String> {
     let length = range.end.saturating_sub(range.start);
     let limit = nanos(limits.max_query_length);
-    (limit == 0 || length <= limit).ok_or_else(|| {
+    (limit > 0 && length > limit).then(|| {
         format!(
             "the query time range exceeds the limit (query length: {}, limit: {})",
             format_go_duration(length),

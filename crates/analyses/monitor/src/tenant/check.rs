@@ -75,11 +75,14 @@ impl Tenant {
             {
                 settled_at = settled_at.max(resumed_at.plus(interval * RECONNECTION));
             }
-            let in_loop =
-                tracker.loop_settled_at(state.phase, record, interval).filter(|_| examination.is_crash_loop);
-            settled_at = in_loop.unwrap_or(settled_at);
-            let is_held = settled_at > now
-                && (in_loop.is_some() || record.is_none_or(|record| record.phase != state.phase));
+            let mut is_change = record.is_none_or(|record| record.phase != state.phase);
+            if examination.is_crash_loop
+                && let Some(time) = tracker.loop_settled_at(state.phase, record, interval)
+            {
+                settled_at = time;
+                is_change = true;
+            }
+            let is_held = is_change && settled_at > now;
 
             // A process that has new lines may also have old trials.
             let mut novelty = tracker.novelty();

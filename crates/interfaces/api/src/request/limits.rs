@@ -94,8 +94,7 @@ impl RequestLimits {
             range.start = range.start.max(oldest).min(range.end);
         }
 
-        skald_logql::limits::check_length(range, limits).map_err(ApiError::bad_request)?;
-        Ok(range)
+        skald_logql::limits::length_violation(range, limits).map(ApiError::bad_request).map_or(Ok(range), Err)
     }
 
     /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.

@@ -226,7 +226,7 @@ fn a_crash_loop_that_only_the_lines_show_is_sent() {
     let steps = ["step=1 loss=0.9", "step=2 loss=0.8"];
     let crash = [
         "Traceback (most recent call last):",
-        r#"  File "/home/ada/t.py", line 3, in <module>"#,
+        r#"  File "/app/t.py", line 3, in <module>"#,
         r#"    {}["lr"]"#,
         "    ~~^^^^^^",
         "KeyError: 'lr'",
