@@ -16,38 +16,26 @@ pub type TargetLabels = BTreeMap<String, String>;
 #[error("{0}")]
 pub struct RelabelError(String);
 
-/// One rule, in the format of Prometheus' `relabel_config`.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RelabelConfig {
-    /// The labels whose values are joined and matched against `regex`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub source_labels: Vec<String>,
-    /// The separator between the joined values.
-    pub separator: String,
-    /// A regular expression, anchored at both ends.
-    pub regex: String,
-    /// The modulus for the `hashmod` action.
-    pub modulus: u64,
-    /// The label that receives the result.
-    pub target_label: String,
-    /// The replacement template, which may reference capture groups.
-    pub replacement: String,
-    /// The action name, case-insensitive.
-    pub action: String,
-}
-
-impl Default for RelabelConfig {
-    fn default() -> Self {
-        Self {
-            source_labels: vec![],
-            separator: ";".into(),
-            regex: "(.*)".into(),
-            modulus: 0,
-            target_label: String::new(),
-            replacement: "$1".into(),
-            action: "replace".into(),
-        }
+skald_config::with_defaults! {
+    /// One rule, in the format of Prometheus' `relabel_config`.
+    #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct RelabelConfig {
+        /// The labels whose values are joined and matched against `regex`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub source_labels: Vec<String> = vec![],
+        /// The separator between the joined values.
+        pub separator: String = ";".into(),
+        /// A regular expression, anchored at both ends.
+        pub regex: String = "(.*)".into(),
+        /// The modulus for the `hashmod` action.
+        pub modulus: u64 = 0,
+        /// The label that receives the result.
+        pub target_label: String = String::new(),
+        /// The replacement template, which may reference capture groups.
+        pub replacement: String = "$1".into(),
+        /// The action name, case-insensitive.
+        pub action: String = "replace".into(),
     }
 }
 

@@ -68,21 +68,23 @@ const MAX_LARGE_WINDOW_CONNECTIONS: i64 = 64;
 /// Maximum size of a request's headers on a public port.
 const MAX_PUBLIC_HEADER_BYTES: u32 = 80 << 10;
 
-/// Connection limits and timeouts of a server.
-#[derive(Clone, Debug)]
-pub struct ConnectionLimits {
-    /// Maximum open connections; 0 is unlimited. At the limit, a new one evicts an idle one or waits.
-    pub max_connections: usize,
-    /// Timeout for the first byte on a new connection.
-    pub first_byte_timeout: Duration,
-    /// Timeout for the TLS handshake.
-    pub handshake_timeout: Duration,
-    /// Timeout from the end of one request to the end of the next request's headers. Closes idle connections.
-    pub idle_timeout: Duration,
-    /// Maximum number of concurrent streams per HTTP/2 connection; 0 is unlimited.
-    pub max_concurrent_streams: u32,
-    /// Additional limits for a port that untrusted clients can reach.
-    pub public_port: Option<PublicPortLimits>,
+skald_config::with_defaults! {
+    /// Connection limits and timeouts of a server.
+    #[derive(Clone, Debug)]
+    pub struct ConnectionLimits {
+        /// Maximum open connections; 0 is unlimited. At the limit, a new one evicts an idle one or waits.
+        pub max_connections: usize = 10_000,
+        /// Timeout for the first byte on a new connection.
+        pub first_byte_timeout: Duration = Duration::from_secs(30),
+        /// Timeout for the TLS handshake.
+        pub handshake_timeout: Duration = Duration::from_secs(10),
+        /// Timeout from the end of one request to the end of the next request's headers. Closes idle connections.
+        pub idle_timeout: Duration = Duration::from_secs(120),
+        /// Maximum number of concurrent streams per HTTP/2 connection; 0 is unlimited.
+        pub max_concurrent_streams: u32 = 1_000,
+        /// Additional limits for a port that untrusted clients can reach.
+        pub public_port: Option<PublicPortLimits> = None,
+    }
 }
 
 /// Limits for a port that untrusted clients can reach.
@@ -112,19 +114,6 @@ pub struct SettingNames {
     pub response_bytes: &'static str,
     /// The setting for [`PublicPortLimits::max_inflight_header_bytes`].
     pub header_bytes: &'static str,
-}
-
-impl Default for ConnectionLimits {
-    fn default() -> Self {
-        Self {
-            max_connections: 10_000,
-            first_byte_timeout: Duration::from_secs(30),
-            handshake_timeout: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(120),
-            max_concurrent_streams: 1_000,
-            public_port: None,
-        }
-    }
 }
 
 /// The client's IP address. The server adds it to the extensions of each request.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::{LazyLock, RwLock};
 
 use rustix::process::{Resource, getrlimit, getuid};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 /// Each core gets a worker, a thread for CPU-bound work, and some for merges and files.
 const THREADS_PER_CORE: usize = 8;
@@ -50,11 +50,11 @@ pub fn left() -> Option<usize> {
     left_to_user().into_iter().chain(left_in_cgroup()).min()
 }
 
-/// Builds a runtime with `workers` worker threads.
+/// Returns the builder of a runtime with `workers` worker threads.
 ///
 /// # Errors
 /// Fails if not even the minimum of threads can be started, on which Tokio would panic.
-pub fn build_runtime(workers: usize) -> io::Result<Runtime> {
+pub fn runtime(workers: usize) -> io::Result<Builder> {
     let needed = workers + MIN_BLOCKING_THREADS;
     try_threads(needed).map_err(|error| {
         let message =
@@ -62,12 +62,13 @@ pub fn build_runtime(workers: usize) -> io::Result<Runtime> {
         io::Error::new(error.kind(), message)
     })?;
 
-    Builder::new_multi_thread()
+    let mut builder = Builder::new_multi_thread();
+    builder
         .worker_threads(workers)
         .max_blocking_threads(BUDGET.blocking_threads)
         .thread_name("skald")
-        .enable_all()
-        .build()
+        .enable_all();
+    Ok(builder)
 }
 
 /// Runs `count` threads at the same time. The limits alone do not tell whether that works, since root is exempt.

@@ -150,7 +150,7 @@ enum Outcome {
 }
 
 fn run_on_new_runtime(command: &Command) -> anyhow::Result<Outcome> {
-    let runtime = skald_runtime::threads::build_runtime(2)?;
+    let runtime = skald_runtime::threads::runtime(2)?.build()?;
     let result = runtime.block_on(run_until_interrupted(command));
 
     // Don't wait for blocking threads: a read from stdin may never return.

@@ -165,7 +165,9 @@ impl App {
     fn serve_blocking(&self, loaded: LoadedConfig) -> Result<()> {
         // Every tailed file stays open.
         skald_runtime::fd_limit::raise_limit();
-        let runtime = skald_runtime::threads::build_runtime(1).context("failed to start the runtime")?;
+        let runtime = skald_runtime::threads::runtime(1)
+            .and_then(|mut builder| builder.build())
+            .context("failed to start the runtime")?;
 
         let result = runtime.block_on(self.serve(loaded));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);

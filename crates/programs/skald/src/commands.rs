@@ -21,7 +21,10 @@ use anyhow::{Context as _, Result};
 use skald_runtime::threads;
 
 pub(crate) fn build_runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(threads::build_runtime(threads::cores())?)
+    // Tokio wakes its blocking threads in turn, so a few tasks a second keep all threads of a burst alive for its default of ten seconds.
+    // Each thread has allocator pages of its own, whose free space reaches about 8 MB within hours.
+    let keep_alive = std::time::Duration::from_millis(100);
+    Ok(threads::runtime(threads::cores())?.thread_keep_alive(keep_alive).build()?)
 }
 
 fn temp_dir(prefix: &str) -> Result<tempfile::TempDir> {

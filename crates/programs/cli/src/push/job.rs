@@ -69,7 +69,7 @@ pub(crate) fn supervise(args: &Args, configure_process: fn()) {
 }
 
 fn run_shipper(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
-    let runtime = skald_runtime::threads::build_runtime(1)?;
+    let runtime = skald_runtime::threads::runtime(1)?.build()?;
     let result = runtime.block_on(ship(args, identity, feed));
     runtime.shutdown_background();
     result

@@ -90,7 +90,7 @@ pub(crate) struct Told {
     /// The time of the event.
     time: Timestamp,
     last_line: Timestamp,
-    status: Status,
+    pub(super) status: Status,
     signature: u64,
     /// The number of messages so far.
     sequence: u64,
@@ -98,7 +98,7 @@ pub(crate) struct Told {
     origin: Option<Timestamp>,
     /// Whether it is an incident although its status is none, because it cannot start or keeps crashing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    needs_action: bool,
+    pub(super) needs_action: bool,
     /// A hash of the platform's identity of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     platform_id: Option<u64>,
@@ -463,10 +463,6 @@ fn remove_oldest<T>(items: &mut BTreeMap<u64, T>, time: impl Fn(&T) -> Timestamp
 impl Told {
     fn is_incident(&self) -> bool {
         self.status.is_incident() || self.needs_action
-    }
-
-    pub(super) fn could_not_start(&self) -> bool {
-        self.needs_action && self.status == Status::Waiting
     }
 
     /// Returns `true` if somebody may have heard of an incident of this very run.

@@ -262,7 +262,7 @@ fn with_times(page: &str, reference: &Reference) -> String {
 
 fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
     let run = &event.run;
-    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.could_not_start());
+    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.needs_action && before.status == Status::Waiting);
     let outcome = match run.status {
         Status::Running if event.is_incident() => "keeps crashing".to_owned(),
         Status::Running if event.kind == EventKind::Interrupted => "was restarted after a failure".to_owned(),
