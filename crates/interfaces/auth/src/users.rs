@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use prometheus::IntGauge;
 use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
@@ -56,7 +56,7 @@ impl FileSource for UsersFile {
         "auth.file"
     }
 
-    fn read(&self) -> anyhow::Result<String> {
+    fn read(&self) -> Result<String> {
         if self.path.is_empty() {
             return Ok("{}".to_owned());
         }
@@ -64,7 +64,7 @@ impl FileSource for UsersFile {
             .map_err(|error| self.error(&anyhow!("failed to read file: {error}")))
     }
 
-    fn build(&self, yaml: &String) -> anyhow::Result<Users> {
+    fn build(&self, yaml: &String) -> Result<Users> {
         Users::parse(yaml).map_err(|reason| self.error(&reason))
     }
 
@@ -122,7 +122,7 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 impl GrantEntry {
     /// Builds the grant. An empty list of tenants, permissions or selectors allows nothing. Such a list is not an
     /// error, because a failed reload would keep the previous, wider grant in effect.
-    fn to_grant(&self) -> anyhow::Result<Grant> {
+    fn to_grant(&self) -> Result<Grant> {
         let mut permissions = self.permissions.clone().ok_or_else(|| anyhow!("no permissions"))?;
         if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
             bail!("no tenants; use \"*\" for all tenants");
@@ -144,7 +144,7 @@ impl GrantEntry {
 }
 
 impl Entry {
-    fn grants(&self) -> anyhow::Result<Vec<Grant>> {
+    fn grants(&self) -> Result<Vec<Grant>> {
         let inline = GrantEntry {
             tenants: self.tenants.clone(),
             permissions: self.permissions.clone(),
@@ -164,13 +164,13 @@ impl Entry {
         grants.map_err(|error| anyhow!("{} has {error}", self.name))
     }
 
-    fn account(&self, kind: AccountKind) -> anyhow::Result<Arc<Account>> {
+    fn account(&self, kind: AccountKind) -> Result<Arc<Account>> {
         Ok(Arc::new(Account::new(self.name.clone(), kind, self.grants()?)))
     }
 }
 
 impl Users {
-    pub(super) fn parse(yaml: &str) -> anyhow::Result<Self> {
+    pub(super) fn parse(yaml: &str) -> Result<Self> {
         let file: File = skald_config::yaml::from_str(yaml)?;
 
         let mut names = HashSet::new();
@@ -197,7 +197,7 @@ impl Users {
         self.tokens.values().find(|account| account.name() == name)
     }
 
-    fn add_user(&mut self, entry: &Entry) -> anyhow::Result<()> {
+    fn add_user(&mut self, entry: &Entry) -> Result<()> {
         let Entry { name, password: Some(password), sha256: None, .. } = entry else {
             bail!("user {} must have a password and no sha256", entry.name);
         };
@@ -210,7 +210,7 @@ impl Users {
         Ok(())
     }
 
-    fn add_token(&mut self, entry: &Entry) -> anyhow::Result<()> {
+    fn add_token(&mut self, entry: &Entry) -> Result<()> {
         let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
             bail!("token {} must have a sha256 and no password", entry.name);
         };
@@ -225,7 +225,7 @@ impl Users {
         Ok(())
     }
 
-    fn add_group(&mut self, entry: &Entry) -> anyhow::Result<()> {
+    fn add_group(&mut self, entry: &Entry) -> Result<()> {
         let Entry { name, password: None, sha256: None, .. } = entry else {
             bail!("group {} must have no password and no sha256", entry.name);
         };

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde_json::Result;
+
 use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
 use super::entry::NewBlock;
 use super::paths::partition_date;
@@ -151,7 +153,7 @@ pub(super) trait Commit {
     fn state(&self, snapshot: &Snapshot) -> CommitState;
 
     /// Builds the actions to write on top of `snapshot`, starting with `commitInfo`.
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>>;
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>>;
 }
 
 impl Commit for FlushCommit {
@@ -171,7 +173,7 @@ impl Commit for FlushCommit {
         }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         push_adds(&mut actions, &self.blocks, DATA_CHANGED, now_ms)?;
         actions.push(txn(&self.app_id, self.app_version, now_ms));
@@ -189,7 +191,7 @@ impl Commit for AppendCommit {
         if all_added { CommitState::Committed } else { CommitState::Pending }
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         let missing = self.blocks.iter().filter(|block| snapshot.block(&block.path).is_none());
         push_adds(&mut actions, missing, DATA_CHANGED, now_ms)?;
@@ -221,7 +223,7 @@ impl Commit for ConditionalCommit<'_> {
         }
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         self.commit.actions(snapshot, now_ms)
     }
 }
@@ -258,7 +260,7 @@ impl Commit for RewriteCommit {
         pending_rewrite_state(&self.base, snapshot, self.removes.iter())
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let operation = if self.data_change { Operation::Delete } else { Operation::Compact };
         let mut actions = vec![operation.commit_info(now_ms)];
         for block in self.removes.iter().filter_map(|path| snapshot.block(path)) {
@@ -303,7 +305,7 @@ impl Commit for RestoreCommit<'_> {
         pending_rewrite_state(base, snapshot, removes.iter())
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         self.0.actions(snapshot, now_ms)
     }
 }
@@ -324,7 +326,7 @@ impl Commit for EraseCommit<'_> {
         CommitState::Conflict(format!("the table has advanced to version {}", snapshot.version))
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let RewriteCommit { base, removes, .. } = self.0;
         let removed: BTreeSet<&String> = removes.iter().collect();
         let remaining = base.blocks.iter().filter(|block| !removed.contains(&block.path));
@@ -354,7 +356,7 @@ impl Commit for DeletesAppliedCommit {
         pending_rewrite_state(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let mut actions = vec![Operation::DeletesApplied.commit_info(now_ms)];
         // An `add` for an existing path replaces that file's metadata.
         push_adds(&mut actions, &self.blocks, DATA_UNCHANGED, now_ms)?;
@@ -381,7 +383,7 @@ impl Commit for DeletesCommit {
         }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         Ok(vec![Operation::DeleteRequests.commit_info(now_ms), txn(DELETES_APP_ID, self.generation, now_ms)])
     }
 }
@@ -395,7 +397,7 @@ impl Commit for DataLossCommit {
         if snapshot.txn(&self.fork_id).is_some() { CommitState::Committed } else { CommitState::Pending }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
         let mut actions =
             vec![Operation::Delete.commit_info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
         for path in &self.paths {
@@ -451,7 +453,7 @@ fn push_adds<'a>(
     blocks: impl IntoIterator<Item = &'a NewBlock>,
     data_change: bool,
     now_ms: i64,
-) -> serde_json::Result<()> {
+) -> Result<()> {
     for block in blocks {
         actions.push(Action::Add(block.to_add_action(data_change, now_ms)?));
     }
