@@ -67,6 +67,8 @@ pub struct RunEvent {
     pub kind: EventKind,
     /// Identifies and finds the run.
     pub locator: Locator,
+    /// The times of the lines and reports that it draws on. They are stored as whole seconds.
+    pub sources: TimeRange,
     /// The status that was reported, if the run has gone on since.
     pub corrects: Option<Status>,
     /// Whether it is about old logs, and so no news.
@@ -86,9 +88,8 @@ struct Header {
     run: String,
     /// `first` in Unix seconds, which LogQL can compare.
     first_second: i64,
-    /// See [`events::to_sources`].
-    #[serde(default)]
-    sources: [i64; 2],
+    /// See [`events::to_sources`]. The events of release 0.3 lack it.
+    sources: Option<[i64; 2]>,
     locator: String,
     /// See [`RunKey::by`]. Absent if it is the `by` of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,8 +140,8 @@ impl fmt::Display for EventKind {
 }
 
 impl RunEvent {
-    /// Returns the event as a JSON object. `sources` are the times of the entries that it draws on.
-    pub fn to_line(&self, sources: TimeRange) -> String {
+    /// Returns the event as a JSON object.
+    pub fn to_line(&self) -> String {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
@@ -160,7 +161,7 @@ impl RunEvent {
             level: level.to_owned(),
             run: self.locator.key.run.clone(),
             first_second: self.locator.first.div_euclid(SECOND),
-            sources: events::to_sources(sources),
+            sources: Some(events::to_sources(self.sources)),
             locator: self.locator.query.clone(),
             run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
             incident: self.incident(),
@@ -201,6 +202,7 @@ impl RunEvent {
         Some(Self {
             time,
             kind: header.event,
+            sources: header.sources.map_or(locator.times(), events::from_sources),
             locator,
             corrects: header.corrects,
             is_history: header.history,

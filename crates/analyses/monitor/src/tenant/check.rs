@@ -161,13 +161,14 @@ impl Tenant {
             return Ok(true);
         }
 
-        // After a restart, the events know more than the record.
+        // After a restart, the events know more than the record. The latest event may have been written long after its intermission,
+        // so only its sources tell how far the work had got.
         let record = tracker.records.get(&trial);
         if record.is_none_or(|record| record.is_doubted)
             && let Some(stored) = self.latest_event(analyzer, locator, Novelty::News).await?
             && record.is_none_or(|record| record.time < stored.time)
         {
-            examined = examined.max(Some(stored.time));
+            examined = examined.max(Some(stored.sources.end));
         }
 
         // A job that has exited with 0 is examined too, because its lines may show a crash or a NaN.
@@ -213,7 +214,7 @@ impl Tenant {
         let mut events = lifecycle::new_events(
             stored.as_ref(),
             state,
-            locator,
+            examination,
             record.filter(|record| record.phase.is_incident()).map(|record| record.phase.status),
             erased.map(|record| record.time).or(news_time),
             novelty,
@@ -234,6 +235,7 @@ impl Tenant {
                 time,
                 kind: EventKind::Ongoing,
                 locator: locator.clone(),
+                sources: examination.sources(),
                 corrects: None,
                 is_history: false,
                 is_late: false,
@@ -301,7 +303,7 @@ fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> V
         Entry {
             labels: Labels::from_pairs(shared.iter().chain(reserved)),
             time: event.time,
-            line: event.to_line(examination.sources()),
+            line: event.to_line(),
         }
     };
 

@@ -185,6 +185,30 @@ fn each_failure_between_two_examinations_is_recorded_once_with_its_cause() {
 }
 
 #[test]
+fn a_monitor_without_its_checkpoint_goes_on_after_the_last_failure_that_it_has_recorded() {
+    let (dir, server) = Server::start_temp(&[FAST]);
+    let origin = now() - 2 * MINUTE;
+    let body = launches(origin, &[(0, "a", true), (2, "b", true)]);
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    let mut expected = vec!["started running", "ended failed", "ended failed"];
+    server.wait_for_events("7", &expected);
+    let checkpoints = dir.path().join("tables/_skald/monitor");
+    poll_until(|| checkpoints.exists(), || server.log());
+    server.kill();
+    std::fs::remove_dir_all(checkpoints).unwrap();
+
+    // These jobs are older than the events, as are those that a monitor has not reached when it crashes.
+    let server = Server::start(dir.path(), &["--set=ruler.run_monitor_interval=0s"]);
+    let body = launches(origin, &[(4, "c", true), (6, "d", false)]);
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    server.kill();
+
+    let server = Server::start(dir.path(), &[FAST]);
+    expected.extend(["ended failed", "ended succeeded"]);
+    server.wait_for_events("7", &expected);
+}
+
+#[test]
 fn a_failure_is_recorded_after_more_jobs_than_one_check_examines() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let names = Vec::from_iter((0..104).map(|number| format!("job{number}")));
@@ -219,10 +243,8 @@ fn a_failure_is_sent_while_its_sweep_goes_on() {
     repeat_until_sent(|round| format!("test {round} != 3 || exit 2"), "exited with code 2");
 }
 
-#[test]
-fn a_crash_loop_that_only_the_lines_show_is_sent() {
-    let webhook = Webhook::start();
-    let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+/// Pushes the lines of job 7, which has crashed and restarted ten times, and no reports.
+fn push_crash_loop(server: &Server) {
     let steps = ["step=1 loss=0.9", "step=2 loss=0.8"];
     let crash = [
         "Traceback (most recent call last):",
@@ -233,9 +255,25 @@ fn a_crash_loop_that_only_the_lines_show_is_sent() {
     ];
     let lines = [&[&steps[..], &crash].concat().repeat(10), &steps[..]].concat();
     server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), now() - 72 * SECOND, SECOND, lines);
+}
+
+#[test]
+fn a_crash_loop_that_only_the_lines_show_is_sent() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+    push_crash_loop(&server);
 
     webhook.wait_for_text("keeps crashing");
     assert_eq!(server.events("7"), ["started running", "interrupted running"]);
+}
+
+#[test]
+fn the_bundled_rule_tells_of_a_crash_loop() {
+    let (_dir, server, webhook) = start_with_bundled_rule("RunKeepsCrashing");
+    push_crash_loop(&server);
+
+    let alert = webhook.wait_for_alert("RunKeepsCrashing");
+    assert_contains(&alert["annotations"].to_string(), &["keeps crashing", "KeyError: 'lr'"]);
 }
 
 #[test]

@@ -655,6 +655,7 @@ mod tests {
             time,
             kind: change,
             locator: Default::default(),
+            sources: TimeRange::inclusive(time, time),
             corrects: None,
             is_history: false,
             is_late: false,
