@@ -7,6 +7,7 @@ use skald_diagnosis::{Platform, Rfc3339, Run, Status, Usage};
 use skald_formats::state_report;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_runs::Locator;
 use skald_runs::events::{EventKind, RunEvent};
 use skald_runs::watch::Examination;
 
@@ -139,17 +140,15 @@ fn verdict(run: &Run) -> impl PartialEq + std::fmt::Debug {
 pub(crate) fn new_events(
     stored: Option<&RunEvent>,
     state: State<'_>,
-    examination: &Examination,
+    locator: &Locator,
     reported: Option<Status>,
     news_time: Option<Timestamp>,
     novelty: Novelty,
 ) -> Vec<RunEvent> {
-    let locator = &examination.locator;
     let new_event = |time, kind, corrects, run| RunEvent {
         time,
         kind,
         locator: locator.clone(),
-        sources: examination.sources(),
         corrects,
         is_history: novelty == Novelty::History,
         is_late: novelty == Novelty::Doubtful,
@@ -222,7 +221,6 @@ fn at_start(run: &Run) -> Run {
 mod tests {
     use skald_formats::state_report::State as JobState;
     use skald_model::time::{DAY, MINUTE};
-    use skald_runs::Locator;
 
     use super::*;
 
@@ -248,23 +246,24 @@ mod tests {
                 usage: Usage { job_state: job_state.map(|state| state.to_string()), ..Usage::default() },
                 ..Run::default()
             };
-            let locator = Locator { first: START, last, ..Locator::default() };
             let examination =
-                Examination { run, locator, observed: job_state.and(Some(now)), ..Examination::default() };
+                Examination { run, observed: job_state.and(Some(now)), ..Examination::default() };
 
             let state = State { run: &examination.run, phase: Phase::new(&examination, now) };
+            let locator = Locator { first: START, last, ..Locator::default() };
             stored.extend(new_events(
                 stored.last(),
                 state,
-                &examination,
+                &locator,
                 None,
                 (now - last < DAY).then_some(now),
                 if now - last < DAY { Novelty::News } else { Novelty::History },
             ));
         }
 
-        let stored =
-            stored.iter().map(|event| RunEvent::parse(event.time, event.to_line().as_bytes()).unwrap());
+        let stored = stored.iter().map(|event| {
+            RunEvent::parse(event.time, event.to_line(event.locator.times()).as_bytes()).unwrap()
+        });
         stored
             .map(|event| format!("{:?} {} {}", event.kind, event.run.status, (event.time - START) / MINUTE))
             .collect()
@@ -324,7 +323,7 @@ mod tests {
             stored.extend(new_events(
                 stored.last(),
                 state,
-                &Examination::default(),
+                &Locator::default(),
                 None,
                 Some(START),
                 Novelty::News,

@@ -46,7 +46,7 @@ pub(crate) struct Tracker {
     pub(crate) since: Timestamp,
     /// What the events say, by the hash of the key of each trial.
     pub(crate) records: BTreeMap<u64, Record>,
-    /// The end of the newest [intermission](skald_diagnosis::Job::intermissions) that has been examined, by the same hash.
+    /// The time up to which the [intermissions](skald_diagnosis::Job::intermissions) have been examined, by the same hash.
     pub(crate) intermissions: BTreeMap<u64, Timestamp>,
     /// Whether its events get the present time, so that they are told.
     pub(crate) is_news: bool,
@@ -114,6 +114,10 @@ impl Tracker {
         self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
+            // The reports of a job can arrive after those of later jobs, for example from a spool.
+            for examined in self.intermissions.values_mut() {
+                *examined = arrival.times.start.min(*examined);
+            }
             // Even a repeated report is news if nothing was thought to be running.
             let is_over = |record: &Record| record.phase.has_ended || record.phase.status == Status::Lost;
             if arrival.has_alarm || self.records.values().all(is_over) {

@@ -21,6 +21,7 @@ use skald_diagnosis::{CRASH_LOOP, Confidence, Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::nodes::NodeEvent;
 use crate::{Locator, RunKey};
@@ -67,8 +68,6 @@ pub struct RunEvent {
     pub kind: EventKind,
     /// Identifies and finds the run.
     pub locator: Locator,
-    /// The times of the lines and reports that it draws on. They are stored as whole seconds.
-    pub sources: TimeRange,
     /// The status that was reported, if the run has gone on since.
     pub corrects: Option<Status>,
     /// Whether it is about old logs, and so no news.
@@ -88,8 +87,9 @@ struct Header {
     run: String,
     /// `first` in Unix seconds, which LogQL can compare.
     first_second: i64,
-    /// See [`events::to_sources`]. The events of release 0.3 lack it.
-    sources: Option<[i64; 2]>,
+    /// See [`events::to_sources`].
+    #[serde(default)]
+    sources: [i64; 2],
     locator: String,
     /// See [`RunKey::by`]. Absent if it is the `by` of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,8 +140,8 @@ impl fmt::Display for EventKind {
 }
 
 impl RunEvent {
-    /// Returns the event as a JSON object.
-    pub fn to_line(&self) -> String {
+    /// Returns the event as a JSON object. `sources` are the times of the entries that it draws on.
+    pub fn to_line(&self, sources: TimeRange) -> String {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
@@ -161,7 +161,7 @@ impl RunEvent {
             level: level.to_owned(),
             run: self.locator.key.run.clone(),
             first_second: self.locator.first.div_euclid(SECOND),
-            sources: Some(events::to_sources(self.sources)),
+            sources: events::to_sources(sources),
             locator: self.locator.query.clone(),
             run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
             incident: self.incident(),
@@ -180,12 +180,7 @@ impl RunEvent {
 
     /// Returns the ID of the incident, if the event is one. Whoever writes the event, and whenever, it is the same.
     pub fn incident(&self) -> Option<String> {
-        let Run { status, signature, .. } = &self.run;
-        let RunKey { by, run } = &self.locator.key;
-        let id = self.run.platform.as_ref().map_or("", |platform| &platform.id);
-        let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}{id}") };
-        let hash = xxhash_rust::xxh3::xxh3_64(format!("{subject}\n{status}\n{signature}").as_bytes());
-        self.is_incident().then(|| format!("{hash:016x}"))
+        self.is_incident().then(|| incident_id(&self.locator.key, &self.run))
     }
 
     /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.
@@ -202,7 +197,6 @@ impl RunEvent {
         Some(Self {
             time,
             kind: header.event,
-            sources: header.sources.map_or(locator.times(), events::from_sources),
             locator,
             corrects: header.corrects,
             is_history: header.history,
@@ -211,20 +205,24 @@ impl RunEvent {
         })
     }
 
-    /// Returns the latest event of the run `key` in `range`.
+    /// Returns the latest event of the run `key` in `range` whose line contains `text`, which may be empty.
     ///
     /// # Errors
     /// See [`Analyzer::summarize`].
-    pub async fn latest(analyzer: &Analyzer, key: &RunKey, range: TimeRange) -> Result<Option<Self>> {
+    pub async fn latest(
+        analyzer: &Analyzer,
+        key: &RunKey,
+        range: TimeRange,
+        text: &str,
+    ) -> Result<Option<Self>> {
         // The second matches `by` and `run_by`.
         let fields = [("\"run", &key.run), ("by", &key.by)];
         let filters = fields.map(|(name, value)| {
             format!("|= {}", quote(&format!(r#"{name}":{}"#, serde_json::json!(value))))
         });
-        let selection =
-            Selection { query: format!("{} {}", selector(Kinds::All, &[]), filters.join(" ")), range };
+        let query = format!("{} {} |= {}", selector(Kinds::All, &[]), filters.join(" "), quote(text));
 
-        let entries = analyzer.entries(&selection, Direction::Backward, 1).await?;
+        let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, 1).await?;
         Ok(entries.first().and_then(|entry| Self::parse(entry.timestamp, &entry.line)))
     }
 }
@@ -296,6 +294,13 @@ impl EventReader {
     }
 }
 
+/// Returns the [ID](RunEvent::incident) that an incident of the run `key` has in the state `run`.
+pub fn incident_id(key: &RunKey, run: &Run) -> String {
+    let id = run.platform.as_ref().map_or("", |platform| &platform.id);
+    let subject = if run.is_lost_with_node() { String::new() } else { format!("{}={}{id}", key.by, key.run) };
+    format!("{:016x}", xxh3_64(format!("{subject}\n{}\n{}", run.status, run.signature).as_bytes()))
+}
+
 /// Counts the incidents of the last 30 days that have the signature of `run`, up to 10,000. Returns `None` if it is the only one.
 ///
 /// # Errors
@@ -312,7 +317,7 @@ pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Opti
     let mut reader = EventReader::for_selection(analyzer, Selection { query, range });
 
     // Its own event may not have been written yet, and others have several.
-    let incident = |run: &Run| (xxhash_rust::xxh3::xxh3_64(run.query.as_bytes()), run.restarts);
+    let incident = |run: &Run| (xxh3_64(run.query.as_bytes()), run.restarts);
     let mut incidents = BTreeSet::from([incident(run)]);
     let mut first = run.last;
     let mut count = 0;

@@ -112,11 +112,6 @@ pub fn to_sources(range: TimeRange) -> [i64; 2] {
     [range.start, range.end.saturating_sub(1)].map(|time| time.div_euclid(SECOND))
 }
 
-/// Returns all times in the seconds of the field `sources`. This is the inverse of [`to_sources`].
-pub fn from_sources([first, last]: [i64; 2]) -> TimeRange {
-    TimeRange::new(first.saturating_mul(SECOND), last.saturating_mul(SECOND).saturating_add(SECOND))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

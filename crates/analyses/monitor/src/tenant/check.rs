@@ -8,7 +8,7 @@ use skald_diagnosis::identity::is_airflow;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
-use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
+use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL, incident_id};
 use skald_runs::watch::{self, Examination};
 use skald_runs::{Locator, MAX_REACH};
 use xxhash_rust::xxh3::xxh3_64;
@@ -64,6 +64,8 @@ impl Tenant {
             // What keeps a run from starting is over only when it starts.
             state.phase.needs_action |= state.phase.status == Status::Waiting
                 && record.is_some_and(|record| record.phase.needs_action);
+            // A new tracker knows only of the entries that have just arrived, and owes nothing for earlier ones.
+            tracker.intermissions.entry(trial).or_insert(tracker.locator.first);
             tracker.locator.extend(locator.times());
             tracker.locator.ranks = locator.ranks;
 
@@ -154,29 +156,21 @@ impl Tenant {
         until: Timestamp,
     ) -> Result<bool> {
         let Examination { locator, intermissions, .. } = examination;
-        let intermissions = &intermissions[..intermissions.partition_point(|range| range.end <= until)];
         let trial = trial(examination);
-        let mut examined = tracker.intermissions.get(&trial).copied();
-        if intermissions.last().map(|last| last.end) <= examined {
-            return Ok(true);
-        }
-
-        // After a restart, the events know more than the record. The latest event may have been written long after its intermission,
-        // so only its sources tell how far the work had got.
-        let record = tracker.records.get(&trial);
-        if record.is_none_or(|record| record.is_doubted)
-            && let Some(stored) = self.latest_event(analyzer, locator, Novelty::News).await?
-            && record.is_none_or(|record| record.time < stored.time)
-        {
-            examined = examined.max(Some(stored.sources.end));
-        }
+        let examined = tracker.intermissions.get(&trial).copied();
 
         // A job that has exited with 0 is examined too, because its lines may show a crash or a NaN.
-        let mut pending = intermissions.iter().filter(|range| Some(range.end) > examined);
+        let mut pending =
+            intermissions.iter().filter(|range| Some(range.end) > examined && range.end <= until);
         for range in pending.by_ref().take(MAX_INTERMISSIONS) {
             for past in self.examine(analyzer, locator, *range, range.end).await? {
                 let state = State { run: &past.run, phase: Phase::new(&past, range.end) };
-                if state.phase.has_ended && state.phase.is_incident() && past.locator.key == locator.key {
+                // After a restart or a late report, an intermission is examined again.
+                if state.phase.has_ended
+                    && state.phase.is_incident()
+                    && past.locator.key == locator.key
+                    && !is_recorded(analyzer, &past).await?
+                {
                     self.record(analyzer, &past, state, tracker, Novelty::News).await?;
                 }
             }
@@ -192,7 +186,7 @@ impl Tenant {
         examination: &Examination,
         state: State<'_>,
         tracker: &mut Tracker,
-        novelty: Novelty,
+        mut novelty: Novelty,
     ) -> Result<Record> {
         let record = tracker.records.get(&trial(examination)).copied();
         let locator = &examination.locator;
@@ -207,6 +201,13 @@ impl Tenant {
         }
 
         let stored = self.latest_event(analyzer, locator, novelty).await?;
+        // The failure of an earlier job may have been written after this one, which must be the latest event again, but is no news.
+        if let Some(latest) = stored.as_ref().and_then(RunEvent::incident)
+            && latest != incident_id(&locator.key, state.run)
+            && is_recorded(analyzer, examination).await?
+        {
+            novelty = Novelty::History;
+        }
         // An event that a delete request has erased keeps its time, so that it is not told twice.
         let erased = record.filter(|record| {
             record.phase == state.phase && stored.as_ref().is_none_or(|stored| stored.time < record.time)
@@ -214,7 +215,7 @@ impl Tenant {
         let mut events = lifecycle::new_events(
             stored.as_ref(),
             state,
-            examination,
+            locator,
             record.filter(|record| record.phase.is_incident()).map(|record| record.phase.status),
             erased.map(|record| record.time).or(news_time),
             novelty,
@@ -235,7 +236,6 @@ impl Tenant {
                 time,
                 kind: EventKind::Ongoing,
                 locator: locator.clone(),
-                sources: examination.sources(),
                 corrects: None,
                 is_history: false,
                 is_late: false,
@@ -259,8 +259,8 @@ impl Tenant {
         if novelty != Novelty::News {
             end = end.min(locator.last.plus(MAX_EVENT_DELAY));
         }
-        RunEvent::latest(analyzer, &locator.key, TimeRange::new(locator.first.max(end.minus(MAX_REACH)), end))
-            .await
+        let start = locator.first.max(end.minus(MAX_REACH));
+        RunEvent::latest(analyzer, &locator.key, TimeRange::new(start, end), "").await
     }
 
     async fn write_events(
@@ -294,6 +294,13 @@ impl Tenant {
     }
 }
 
+/// Returns `true` if the incident that `examination` has found has got an event since the last line of the run.
+async fn is_recorded(analyzer: &Analyzer, examination: &Examination) -> Result<bool> {
+    let Locator { key, last, .. } = &examination.locator;
+    let range = TimeRange::new(*last, last.plus(MAX_EVENT_DELAY));
+    Ok(RunEvent::latest(analyzer, key, range, &incident_id(key, &examination.run)).await?.is_some())
+}
+
 /// Returns one entry, or one for each audience if a kernel log explains the run.
 fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> Vec<Entry> {
     let kind = if event.kind == EventKind::Ongoing { events::RUN_STATUS } else { events::RUN };
@@ -303,7 +310,7 @@ fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> V
         Entry {
             labels: Labels::from_pairs(shared.iter().chain(reserved)),
             time: event.time,
-            line: event.to_line(),
+            line: event.to_line(examination.sources()),
         }
     };
 

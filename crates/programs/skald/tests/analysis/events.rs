@@ -209,6 +209,32 @@ fn a_monitor_without_its_checkpoint_goes_on_after_the_last_failure_that_it_has_r
 }
 
 #[test]
+fn jobs_that_arrive_newest_first_are_each_news_once() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let origin = now() - 2 * MINUTE;
+    let mut expected = vec!["started running"];
+    for (second, name, new_events) in [(4, "c", 1), (2, "b", 2), (0, "a", 2)] {
+        let body = launches(origin, &[(second, name, true)]);
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+        expected.extend(["ended failed"].repeat(new_events));
+        server.wait_for_events("7", &expected);
+    }
+
+    let lines =
+        server.export_lines(&[("query", r#"{__event__="run"} |= `"status":"failed"`"#), ("since", "1h")]);
+    let describe = |line: &String| {
+        let event: Value = serde_json::from_str(line).unwrap();
+        let novelty = if event["history"] == true { "history" } else { "news" };
+        format!("{} {novelty}", event["cause"].as_str().unwrap().trim_prefix("KeyError: "))
+    };
+    // The newest job decides the status of the run, so its event is always the last.
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(describe)),
+        ["'c' news", "'b' news", "'c' history", "'a' news", "'c' history"]
+    );
+}
+
+#[test]
 fn a_failure_is_recorded_after_more_jobs_than_one_check_examines() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let names = Vec::from_iter((0..104).map(|number| format!("job{number}")));

@@ -655,7 +655,6 @@ mod tests {
             time,
             kind: change,
             locator: Default::default(),
-            sources: TimeRange::inclusive(time, time),
             corrects: None,
             is_history: false,
             is_late: false,
