@@ -25,7 +25,8 @@ const METHODS: [(&str, MethodFilter); 5] = [
     ("DELETE", MethodFilter::DELETE),
 ];
 /// The paths whose successful responses describe the processes.
-const VARYING_PATHS: [&str; 8] = [
+const VARYING_PATHS: [&str; 9] = [
+    "/api/v1/status",
     "/api/v1/status/all",
     "/metrics",
     "/services",
