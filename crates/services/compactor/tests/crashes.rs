@@ -60,15 +60,14 @@ impl RemovalPolicy for KeepAllPolicy {
     }
 }
 
-/// The system clock plus an offset in seconds. It must follow the system clock, because [`InMemory`] uses
-/// that for modification times.
+/// A clock in Unix seconds that moves only when a test advances it. It must be ahead of the system clock, because [`InMemory`]
+/// uses that for modification times.
 #[derive(Clone, Debug)]
-struct ShiftedClock(Arc<AtomicI64>);
+struct ManualClock(Arc<AtomicI64>);
 
-impl Clock for ShiftedClock {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
-        let system = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as i64;
-        system + self.0.load(Ordering::Relaxed) * SECOND
+        self.0.load(Ordering::Relaxed) * SECOND
     }
 }
 
@@ -77,7 +76,7 @@ type Row = (String, Timestamp, String);
 
 struct Simulation {
     store: Arc<InMemory>,
-    clock: ShiftedClock,
+    clock: ManualClock,
     tenant: TenantId,
     /// The start of the day that contains all entries, in nanoseconds.
     day_start: i64,
@@ -98,10 +97,10 @@ fn chance(numerator: u64, denominator: u64) -> bool {
 
 impl Simulation {
     fn new() -> Self {
-        let clock = ShiftedClock(Arc::default());
+        let today = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as i64 / DAY;
         // The time of day decides what has expired, so it follows from the seed.
         let second_of_day = (random() % (24 * HOUR) as u64) as i64;
-        clock.0.store((second_of_day - clock.now() / SECOND).rem_euclid(24 * HOUR), Ordering::Relaxed);
+        let clock = ManualClock(Arc::new(AtomicI64::new((today + 2) * 24 * HOUR + second_of_day)));
         let day = (clock.now() / DAY - 2) * DAY;
         Self {
             store: Arc::new(InMemory::new()),
