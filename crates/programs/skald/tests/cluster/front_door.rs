@@ -44,7 +44,7 @@ const RULE_GROUP: &str =
 struct Answer {
     status: u16,
     headers: [Option<String>; 3],
-    /// Without hexadecimal digits, which hold times, statistics and random IDs.
+    /// See [`without_numbers`].
     body: String,
 }
 
@@ -99,12 +99,18 @@ fn ask(server: &Server, account: Option<&str>, method: &str, route: &Route, time
     let response = server.send(method, &url, &headers, body);
 
     let header = |name| response.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-    let mut body = String::from_utf8_lossy(&response.body).replace(|c: char| c.is_ascii_hexdigit(), "");
+    let mut body = without_numbers(&String::from_utf8_lossy(&response.body));
     if response.status == 200 && VARYING_PATHS.contains(&route.path) {
         body.clear();
     }
     let headers = ["content-type", "www-authenticate", "location"].map(header);
     Answer { status: response.status, headers, body }
+}
+
+/// Removes times, statistics and random IDs. Whether a number has a fraction, and which unit a size has, also depend on the time of the request.
+fn without_numbers(text: &str) -> String {
+    let text = ["kB", "MB", "GB", "TB"].iter().fold(text.to_owned(), |text, unit| text.replace(unit, ""));
+    text.replace(|c: char| c.is_ascii_hexdigit() || c == '.', "")
 }
 
 #[test]
