@@ -7,13 +7,15 @@ use crate::yaml::Node;
 /// Maximum nesting depth of references in defaults.
 const MAX_DEPTH: usize = 32;
 
-/// The syntax of references. Both dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`,
-/// and turn `$$` into `$`.
+/// The syntax of references. All dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`,
+/// and turn `$$` into `$`. Any other dollar is text, because it may be a part of a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Also expands `$NAME`, but ignores the substring operator in `${NAME:1:2}`. Braces that hold no valid reference,
-    /// such as `${...}` in a comment, are left unchanged.
+    /// Ignores the substring operator in `${NAME:1:2}`. Braces that hold no valid reference, such as `${...}` in a
+    /// comment, are left unchanged.
     Server,
+    /// Also expands `$NAME`, as the server did up to version 0.4. It tells where that version has stored its data.
+    Braceless,
     /// Turns two backslashes into one, as Promtail does.
     Collector,
 }
@@ -33,6 +35,8 @@ pub struct Expanded {
     /// One message for each variable that is unset and has no default, and so became the empty string, for each
     /// ambiguous reference, and for the first pair of backslashes that became one.
     pub warnings: Vec<String>,
+    /// The first line that has the name of a set variable after a dollar, but without braces.
+    pub braceless_line: Option<usize>,
 }
 
 /// Expands the references in `text`. `lookup` returns the value of a variable.
@@ -64,7 +68,16 @@ pub fn expand(
              ${{{name}:-default}} for a default"
         )
     });
-    Ok(Expanded { text: expanded, warnings: warnings.chain(ambiguous).chain(backslashes).collect() })
+    let warnings = warnings.chain(ambiguous).chain(backslashes).collect();
+    let braceless_line =
+        text.lines().position(|line| has_braceless_name(line, lookup)).map(|index| index + 1);
+    Ok(Expanded { text: expanded, warnings, braceless_line })
+}
+
+/// Returns `true` if `line` has `$NAME` outside a comment, and that variable is set.
+fn has_braceless_name(line: &str, lookup: &dyn Fn(&str) -> Option<String>) -> bool {
+    let setting = line.split(" #").next().unwrap_or_default().replace("$$", "");
+    !setting.starts_with('#') && setting.split('$').skip(1).any(|after| lookup(split_name(after).0).is_some())
 }
 
 /// A `${NAME}` in a document that was not expanded.
@@ -134,13 +147,12 @@ impl Expander<'_> {
                 let end = 2 + find_closing_brace(&text[2..])?;
                 match self.evaluate(&text[2..end]) {
                     Some(value) => out.push_str(&value),
-                    None if self.dialect == Dialect::Server => out.push_str(&text[..=end]),
+                    None if self.dialect != Dialect::Collector => out.push_str(&text[..=end]),
                     None => return None,
                 }
                 Some(&text[end + 1..])
             }
-            ([b'$', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..], Dialect::Server) => {
-                // An unset name is not reported, because it may be a part of a password.
+            ([b'$', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..], Dialect::Braceless) => {
                 let (name, rest) = split_name(&text[1..]);
                 out.push_str(&(self.lookup)(name).unwrap_or_default());
                 Some(rest)
@@ -165,7 +177,7 @@ impl Expander<'_> {
         }
 
         // Kubernetes allows hyphens in names, so `${data-dir}` is either that variable, or `data` with a default.
-        if self.dialect == Dialect::Server && modifier.starts_with('-') {
+        if self.dialect != Dialect::Collector && modifier.starts_with('-') {
             if let Some(value) = (self.lookup)(expression) {
                 return Some(value);
             }
@@ -177,7 +189,7 @@ impl Expander<'_> {
         let value = (self.lookup)(name);
         // In Promtail, `:?` supplies a default instead of failing.
         let operators: &[&str] = match self.dialect {
-            Dialect::Server => &[":-", ":=", "=", "-"],
+            Dialect::Server | Dialect::Braceless => &[":-", ":=", "=", "-"],
             Dialect::Collector => &[":-", ":=", "=", ":?"],
         };
         if let Some(default) = operators.iter().find_map(|operator| modifier.strip_prefix(operator)) {
@@ -193,7 +205,7 @@ impl Expander<'_> {
 
         let value = value.unwrap_or_default();
         // In a Loki configuration, `${PORT:3100}` is a typo for `${PORT:-3100}`, so it must not select a substring.
-        if self.dialect == Dialect::Server && modifier.starts_with(':') {
+        if self.dialect != Dialect::Collector && modifier.starts_with(':') {
             return Some(value);
         }
         modify(value, modifier)
@@ -279,13 +291,15 @@ mod tests {
     }
 
     #[test]
-    fn expands_both_dialects() {
+    fn expands_each_dialect() {
         for (dialect, text, expected) in [
             (Dialect::Collector, "${A} ${B:-x} ${B=y} ${A:-x}", "staging x y staging"),
             (Dialect::Collector, "$A $${A} ${A^^} ${B:x}|${A:x}", "$A ${A} STAGING |staging"),
             (Dialect::Collector, "${A:1:2} ${A#sta} ${A/g/G}", "ta ging staGing"),
             (Dialect::Collector, r"a\\b \d ${B:?z} ${A:+x}", r"a\b \d z staging"),
-            (Dialect::Server, r"$A ${A:31} ${B:-${A}} 5$ $1 $$A \\", r"staging staging staging 5$ $1 $A \\"),
+            (Dialect::Server, r"$A ${A:31} ${B:-${A}} 5$ $1 $$A \\", r"$A staging staging 5$ $1 $A \\"),
+            (Dialect::Server, "blue$heron42 ${B:-x$y}", "blue$heron42 x$y"),
+            (Dialect::Braceless, "$A x$B ${A}", "staging x staging"),
         ] {
             assert_eq!(expand(text, dialect, &lookup).unwrap().text, expected, "{text}");
         }
@@ -302,7 +316,7 @@ mod tests {
     #[test]
     fn name_with_hyphen_is_used_or_reported() {
         let lookup = |name: &str| (name == "data-dir").then(|| "/data".to_owned());
-        let Expanded { text, warnings } =
+        let Expanded { text, warnings, .. } =
             expand("${data-dir} ${PORT-80} ${wal-dir}", Dialect::Server, &lookup).unwrap();
         assert_eq!(text, "/data 80 dir");
         assert!(matches!(&warnings[..], [warning] if warning.starts_with("${wal-…}")), "{warnings:?}");
@@ -321,5 +335,12 @@ mod tests {
             crate::yaml::parse("- replacement: ${1}/${pod}\n- key: ${s3_key:-secret}", Default::default())
                 .unwrap();
         assert_eq!(find_references(&root), [Reference { name: "s3_key", line: 2 }]);
+    }
+
+    #[test]
+    fn finds_set_variable_without_braces() {
+        let line = |text| expand(text, Dialect::Server, &lookup).unwrap().braceless_line;
+        assert_eq!(line("a: x$B $$A ${A} # $A\n# $A"), None);
+        assert_eq!(line("a: 1\nb: $A/logs"), Some(2));
     }
 }

@@ -121,7 +121,9 @@ pub fn format_duration(duration: Duration) -> String {
 /// Fails if `text` is malformed or overflows `u64`.
 pub fn parse_bytes(text: &str) -> Result<u64, ParseError> {
     let (number, unit) = split_number(text.trim());
-    unit_bytes(unit.trim()).and_then(|scale| scale_number(number, scale)).ok_or_else(|| {
+    let scaled = unit_bytes(unit.trim()).and_then(|scale| scale_number(number, scale));
+    // Helm writes a million as `1e+06`.
+    scaled.or_else(|| crate::yaml::from_json(&text.into()).ok()).ok_or_else(|| {
         ParseError(format!("invalid size {text:?}: expected for example 1048576, 256KB, 1.5MB or 2GB"))
     })
 }

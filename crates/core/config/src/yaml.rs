@@ -12,8 +12,9 @@ mod node;
 mod parse;
 mod scalar;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize as _, Deserializer, Serialize};
+use serde_json::Value;
 
 pub use self::error::{Error, ErrorKind};
 pub use self::node::Node;
@@ -28,13 +29,32 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     T::deserialize(&parse(text, Options::default())?)
 }
 
+/// Deserializes a tree that was read from YAML or from flags. As in a file, the target type decides whether a scalar is
+/// text, a number or a boolean.
+///
+/// # Errors
+/// Fails if `value` is not a `T`.
+pub fn from_json<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
+    T::deserialize(&Node::from_json(value))
+}
+
+/// The `deserialize_with` function for a field with `#[serde(flatten)]`. Serde would otherwise choose the types of its
+/// scalars without regard to the target.
+///
+/// # Errors
+/// Fails if the keys are not those of a `T`. The message names the invalid key.
+pub fn flattened<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
+    from_json(&Value::deserialize(deserializer)?)
+        .map_err(|error| D::Error::custom(format_args!("{}: {error}", error.path.join("."))))
+}
+
 /// Serializes `value` as a document in block style. Long lines are not folded.
 ///
 /// # Errors
 /// Fails if the `Serialize` implementation does.
 pub fn to_string(value: &impl Serialize) -> Result<String, Error> {
     let options = serde_saphyr::ser_options! { compact_list_indent: true, folded_wrap_chars: usize::MAX };
-    serde_saphyr::to_string_with_options(value, options).map_err(serde::de::Error::custom)
+    serde_saphyr::to_string_with_options(value, options).map_err(Error::custom)
 }
 
 #[cfg(test)]
@@ -141,10 +161,17 @@ mod tests {
         #[test]
         fn strings_round_trip(text in "[ a0.:#'\"\t\r\n|é{~-]{0,9}|yes|n|010|1_0|1e3|null|<<") {
             let value = serde_json::json!({"list": [{&text: &text}]});
-            for schema in [Schema::Core, Schema::Legacy] {
-                let node = parse(&to_string(&value).unwrap(), Options { schema, ..Options::default() }).unwrap();
-                proptest::prop_assert_eq!(&serde_json::Value::deserialize(&node).unwrap(), &value);
-            }
+            proptest::prop_assert_eq!(from_str::<Value>(&to_string(&value).unwrap()).unwrap(), value);
+        }
+
+        #[test]
+        fn text_keeps_its_spelling_in_an_untyped_tree(
+            text in "[-+]?[0-9][0-9._eExF]{0,5}|[0-9]{17,30}|[.]5|[.]inf|True|FALSE|true|no|on",
+        ) {
+            let tree: Value = from_str(&format!("texts: {{{text}: {text}}}\nmaybe: {text}")).unwrap();
+            let sample: Sample = from_json(&tree).unwrap();
+            proptest::prop_assert_eq!(sample.texts, BTreeMap::from([(text.clone(), text.clone())]));
+            proptest::prop_assert_eq!(sample.maybe, Some(text));
         }
     }
 
@@ -155,5 +182,17 @@ mod tests {
         node.set(&["texts", "a"], "b");
         let sample = Sample::deserialize(&node).unwrap();
         assert_eq!((sample.number, sample.texts["a"].as_str()), (2, "b"));
+    }
+
+    #[test]
+    fn numbers_and_booleans_of_any_spelling_survive_an_untyped_tree() {
+        let tree: Value = from_str("{number: 1e3, on: True, list: [0.10, .5, 0x1F, 1_000]}").unwrap();
+        let expected =
+            Sample { number: 1000, on: true, list: vec![0.1, 0.5, 31.0, 1000.0], ..Sample::default() };
+        assert_eq!(from_json::<Sample>(&tree).unwrap(), expected);
+        assert_eq!(from_json::<u64>(&u64::MAX.into()), Ok(u64::MAX));
+
+        let error = from_json::<BTreeMap<String, Sample>>(&serde_json::json!({"a": {"on": ""}})).unwrap_err();
+        assert_eq!(error.path, ["a", "on"]);
     }
 }

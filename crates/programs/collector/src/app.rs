@@ -136,10 +136,12 @@ impl App {
             bail!(explanation);
         }
 
-        let Expanded { text, warnings } = if self.arguments.expand_env {
-            expand(&config_text, Dialect::Collector, &self.environment)?
+        let (text, warnings) = if self.arguments.expand_env {
+            let Expanded { text, warnings, .. } =
+                expand(&config_text, Dialect::Collector, &self.environment)?;
+            (text, warnings)
         } else {
-            Expanded { text: config_text.clone(), warnings: unexpanded_warnings(&config_text) }
+            (config_text.clone(), unexpanded_warnings(&config_text))
         };
         // The log is not set up before the configuration is known, and a warning may explain the error that
         // follows.

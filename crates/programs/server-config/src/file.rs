@@ -7,9 +7,13 @@ use anyhow::{Error, Result, anyhow, ensure};
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use skald_config::expand::{Dialect, Expanded, Reference, expand, find_references};
-use skald_config::yaml::{self, Node, Options};
+use skald_config::yaml::{self, Node, Options, Schema};
 
 use super::Sources;
+
+/// It does not quote the name, which may be a part of a password.
+const BRACELESS_ADVICE: &str =
+    "a variable without braces is not expanded; write ${NAME} to expand it, or $$ for a dollar";
 
 /// A configuration file or a file of per-tenant overrides.
 pub(crate) struct ConfigFile {
@@ -19,28 +23,50 @@ pub(crate) struct ConfigFile {
     pub(crate) is_expanded: bool,
     /// Warnings from the expansion of environment variables.
     pub(crate) warnings: Vec<String>,
+    /// The first line with a `$NAME` that was not expanded, although that variable is set.
+    pub(crate) braceless_line: Option<usize>,
+}
+
+/// The rules for a `$NAME` without braces, and for text that looks like a number.
+#[derive(Clone, Copy)]
+pub(crate) enum Reading {
+    /// Both stay as they were typed.
+    Verbatim,
+    /// As in version 0.4, `$NAME` is expanded, and `2024.10` becomes `2024.1`.
+    Former,
 }
 
 impl ConfigFile {
     /// Reads and parses a file. Expands variables if `sources` asks for that.
-    pub(crate) fn read(path: &Path, sources: &Sources) -> Result<Self> {
+    pub(crate) fn read(path: &Path, sources: &Sources, reading: Reading) -> Result<Self> {
+        let (dialect, schema) = match reading {
+            Reading::Verbatim => (Dialect::Server, Schema::Core),
+            Reading::Former => (Dialect::Braceless, Schema::Lossy),
+        };
         let text = read_file(path)?;
         if !sources.expand_env {
-            return Self::parse(path, &text);
+            return Self::parse_with(path, &text, schema);
         }
 
         let environment = &sources.environment;
-        let expanded = expand(&text, Dialect::Server, &|name| {
+        let expanded = expand(&text, dialect, &|name| {
             environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
         });
-        let Expanded { text, warnings } = expanded.map_err(|error| anyhow!("{}: {error}", path.display()))?;
-        Ok(Self { is_expanded: true, warnings, ..Self::parse(path, &text)? })
+        let Expanded { text, mut warnings, braceless_line } =
+            expanded.map_err(|error| anyhow!("{}: {error}", path.display()))?;
+        warnings.extend(braceless_line.map(|line| format!("line {line}: {BRACELESS_ADVICE}")));
+        Ok(Self { is_expanded: true, warnings, braceless_line, ..Self::parse_with(path, &text, schema)? })
     }
 
     pub(crate) fn parse(path: &Path, text: &str) -> Result<Self> {
+        Self::parse_with(path, text, Schema::Core)
+    }
+
+    fn parse_with(path: &Path, text: &str, schema: Schema) -> Result<Self> {
         let name = path.display().to_string();
-        let root = yaml::parse(text, Options::default()).map_err(|error| anyhow!("{name}: {error}"))?;
-        Ok(Self { name, root, is_expanded: false, warnings: Vec::new() })
+        let options = Options { schema, ..Options::default() };
+        let root = yaml::parse(text, options).map_err(|error| anyhow!("{name}: {error}"))?;
+        Ok(Self { name, root, is_expanded: false, warnings: Vec::new(), braceless_line: None })
     }
 
     /// Returns the top-level mapping, without the keys whose value is null.

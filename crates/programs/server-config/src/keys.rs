@@ -131,10 +131,15 @@ pub(crate) fn is_off(value: &Value) -> bool {
         Value::Null => true,
         Value::Bool(on) => !on,
         Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => matches!(text.trim(), "" | "false" | "0" | "0s"),
+        Value::String(text) => matches!(text.trim(), "" | "false" | "False" | "FALSE" | "0" | "0s"),
         Value::Array(items) => items.is_empty(),
         Value::Object(map) => map.get("enabled").is_some_and(is_off) || map.values().all(is_off),
     }
+}
+
+/// Returns `true` if `value` is true in any of YAML's spellings.
+pub(crate) fn is_true(value: &Value) -> bool {
+    skald_config::yaml::from_json(value) == Ok(true)
 }
 
 /// The original and new path of a relocated section, so that messages can use the path that the user wrote.

@@ -3,9 +3,6 @@
 use std::collections::HashMap;
 
 use anyhow::{Result, anyhow};
-use figment::error::Kind;
-use figment::value::{Dict, Map as Profiles};
-use figment::{Metadata, Profile, Provider};
 use serde_json::{Map, Value};
 
 use super::file::ConfigFile;
@@ -14,14 +11,11 @@ use super::keys::{Effect, Variable};
 use super::precedence::{Precedence, get, slot};
 use super::{Flag, flags, keys, loki_file, storage};
 
-/// What Figment calls a [`Layer`].
-const LAYER_NAME: &str = "configuration";
-
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
 pub(crate) struct Layer {
     /// The source, for error messages.
     origin: Origin,
-    tree: Value,
+    pub(crate) tree: Value,
     /// Whether this is a Loki configuration file that sets no prefix for Skald's tables.
     pub(crate) shares_loki_store: bool,
     /// The Loki settings in the source that Skald ignores.
@@ -30,21 +24,12 @@ pub(crate) struct Layer {
     pub(crate) warnings: Vec<String>,
 }
 
-#[derive(Clone)]
 enum Origin {
     File(String),
     /// Environment variables with this prefix.
     Environment(&'static str),
     /// The last flag that sets each key, by key.
     Flags(HashMap<String, String>),
-}
-
-/// How a source represents its values.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Syntax {
-    Yaml,
-    /// Numbers, booleans and comma-separated lists are strings too, as in variables and flags.
-    Strings,
 }
 
 /// The prefix of variables that set keys. A double underscore separates sections.
@@ -66,6 +51,14 @@ impl Layer {
         !get(&self.tree, key).is_null()
     }
 
+    /// Names the key at `path`, and the file, variable or flag with which this layer sets it. Returns `None` if it does not.
+    pub(crate) fn describe(&self, path: &[String]) -> Option<String> {
+        // A path leaves out the indexes of lists.
+        path.iter()
+            .try_fold(&self.tree, |value, key| if value.is_array() { Some(value) } else { value.get(key) })?;
+        Some(self.origin.describe(path))
+    }
+
     /// Converts a file from Loki's layout to Skald's. Here and below, `defaults` is the default
     /// configuration as a JSON tree, which defines the known keys and their types.
     pub(crate) fn from_file(file: &ConfigFile, defaults: &Value) -> Result<Self> {
@@ -78,7 +71,6 @@ impl Layer {
         if !file.is_expanded {
             file.reject_references(&tree)?;
         }
-        coerce(&mut tree, defaults, Syntax::Yaml);
 
         let origin = Origin::File(file.name.clone());
         let warnings = [file.warnings.clone(), precedence.warnings].concat();
@@ -180,14 +172,14 @@ impl LayerBuilder {
             storage::normalize_keys("s3", "common.storage.s3", s3, &mut precedence)?;
             warnings.extend(precedence.warnings);
         }
-        coerce(&mut tree, defaults, Syntax::Strings);
+        split_lists(&mut tree, defaults);
         Ok(Layer { origin, tree, shares_loki_store: false, ignored, warnings })
     }
 }
 
 impl Origin {
     /// Names the key at `path`, and the file, variable or flag that sets it.
-    fn describe(&self, path: &[&str]) -> String {
+    fn describe(&self, path: &[String]) -> String {
         let key = path.join(".");
         match self {
             Self::File(name) => format!("{name}: {key}"),
@@ -203,77 +195,18 @@ impl Origin {
     }
 }
 
-impl Provider for Layer {
-    fn metadata(&self) -> Metadata {
-        let origin = self.origin.clone();
-        Metadata::named(LAYER_NAME).interpolater(move |_, path| origin.describe(path))
-    }
-
-    fn data(&self) -> figment::Result<Profiles<Profile, Dict>> {
-        let value = figment::value::Value::serialize(&self.tree)?;
-        let dict = value.into_dict().unwrap_or_default();
-        Ok(Profiles::from([(Profile::Default, dict)]))
-    }
-}
-
-/// Describes an invalid value, prefixed with its source.
-pub(crate) fn describe_error(error: &figment::Error) -> String {
-    let path: Vec<&str> = error.path.iter().map(String::as_str).collect();
-    // A section has the defaults as a further origin, and may have keys from several layers.
-    let layers = error.origins().iter().filter(|origin| origin.metadata.name == LAYER_NAME);
-    let source = match Vec::from_iter(layers)[..] {
-        [layer] => layer.metadata.interpolate(&Profile::Default, &path),
-        _ => path.join("."),
-    };
-
-    match &error.kind {
-        // The first two messages omit the value, because a scalar in place of a list or section may be a secret.
-        Kind::InvalidType(_, expected) if expected.ends_with("sequence") => {
-            format!("{source}: expected a list")
-        }
-        Kind::InvalidType(_, expected) if expected.starts_with("struct ") || expected.ends_with("map") => {
-            format!("{source}: expected a map")
-        }
-        Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
-            format!("{source}: expected {expected}, found {found}")
-        }
-        Kind::UnknownVariant(found, expected) => {
-            format!("{source}: expected one of {}, found {found:?}", expected.join(", "))
-        }
-        Kind::Message(message) => format!("{source}: {message}"),
-        other => format!("{source}: {other}"),
-    }
-}
-
-/// Coerces scalars to the type of their default, so that `region: 1` becomes a string.
-fn coerce(tree: &mut Value, defaults: &Value, syntax: Syntax) {
+/// Splits the values of variables and flags at commas, where the default is a list.
+fn split_lists(tree: &mut Value, defaults: &Value) {
     match (&mut *tree, defaults) {
-        (Value::Object(map), Value::Object(defaults)) => {
+        (Value::Object(map), _) => {
             for (key, value) in map {
-                if let Some(default) = defaults.get(key) {
-                    coerce(value, default, syntax);
-                }
+                split_lists(value, &defaults[key]);
             }
         }
-
-        (Value::Number(_) | Value::Bool(_), Value::String(_)) => *tree = tree.to_string().into(),
-
-        (Value::String(text), Value::Array(_)) if syntax == Syntax::Strings => {
+        (Value::String(text), Value::Array(_)) => {
             let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
             *tree = parts.map(Value::from).collect();
         }
-        (Value::String(text), Value::Number(_) | Value::Bool(_)) if syntax == Syntax::Strings => {
-            if let Ok(value @ (Value::Number(_) | Value::Bool(_))) = serde_json::from_str(text.trim()) {
-                *tree = value;
-            }
-        }
-
-        // Loki parses YAML 1.1, in which these are booleans.
-        (Value::String(text), Value::Bool(_)) => match text.to_ascii_lowercase().as_str() {
-            "yes" | "on" | "true" => *tree = true.into(),
-            "no" | "off" | "false" => *tree = false.into(),
-            _ => {}
-        },
         _ => {}
     }
 }

@@ -8,12 +8,15 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
-use skald_config::units;
+use skald_config::{units, yaml};
 use skald_ingestion_rules::RuleSet;
 use skald_model::label_text::parse_selector;
 use skald_model::limits::Enforcement;
 use skald_model::{Limits, Retention};
 use skald_regex::{Mode, Regex};
+
+use super::keys::is_true;
+use super::precedence::merge;
 
 /// Durations, which `Limits` stores in nanoseconds.
 const DURATIONS: [&str; 9] = [
@@ -117,18 +120,6 @@ impl<'de> Deserialize<'de> for LimitsSection {
         let explicit = Map::<String, Value>::deserialize(deserializer)?;
         let limits = from_config_map(explicit.clone()).map_err(serde::de::Error::custom)?;
         Ok(Self { limits: Arc::new(limits), explicit, audit_retention: Duration::ZERO })
-    }
-}
-
-/// Recursively merges `changes` into `value`.
-fn merge(value: &mut Value, changes: &Value) {
-    match (value, changes) {
-        (Value::Object(map), Value::Object(changes)) => {
-            for (key, change) in changes {
-                merge(map.entry(key.clone()).or_insert(Value::Null), change);
-            }
-        }
-        (value, change) => *value = change.clone(),
     }
 }
 
@@ -297,7 +288,7 @@ fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
 }
 
 fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits> {
-    let is_strict = map.get("loki_strict").is_some_and(|strict| strict == true);
+    let is_strict = map.get("loki_strict").is_some_and(is_true);
     let defaults = if is_strict { Limits::loki() } else { Limits::default() };
     let defaults = serde_json::to_value(defaults)?;
 
@@ -309,7 +300,7 @@ fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits> {
             None => {}
         }
     }
-    if let Ok(limits) = Limits::deserialize(&merged) {
+    if let Ok(limits) = yaml::from_json(&merged) {
         return Ok(limits);
     }
 
@@ -318,13 +309,13 @@ fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits> {
         let mut candidate = defaults.clone();
         let Some(slot) = candidate.get_mut(key) else { continue };
         let default = std::mem::replace(slot, value.clone());
-        if let Err(error) = Limits::deserialize(&candidate) {
+        if let Err(error) = yaml::from_json::<Limits>(&candidate) {
             // A rule may quote the text that it masks.
             ensure!(key != "ingestion_rules", "{key}: {error}; expected a list of {{name, query, action}}");
             bail!("invalid value {value} for {key}: {error}; expected a value like {default}");
         }
     }
-    Ok(serde_json::from_value(merged)?)
+    Ok(yaml::from_json(&merged)?)
 }
 
 /// Returns the `period` of each retention rule.

@@ -1,17 +1,17 @@
 //! Reads the layers of the configuration, merges them, and derives the settings that none of them sets.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Error, Result, anyhow, bail};
-use figment::Figment;
-use figment::providers::Serialized;
 use serde_json::{Map, Value};
+use skald_config::yaml;
 use skald_runtime::format_error_chain;
 
-use super::file::ConfigFile;
-use super::layer::{self, Layer, PREFIX_POINTER};
+use super::file::{ConfigFile, Reading};
+use super::layer::{Layer, PREFIX_POINTER};
 use super::memory::{self, MemoryLimit};
-use super::{Config, LoadedConfig, Sources, adjust, loki_file, to_tree, warnings};
+use super::precedence::{merge, slot};
+use super::{Config, LoadedConfig, Sources, Storage, adjust, loki_file, to_tree, warnings};
 use crate::target;
 
 impl Config {
@@ -36,14 +36,61 @@ impl Config {
 fn read_and_merge(sources: &Sources) -> Result<LoadedConfig> {
     let defaults = to_tree(&Config::default());
     let path = first_existing(&sources.files)?;
-    let file = path.as_ref().map(|path| ConfigFile::read(path, sources)).transpose()?;
+    let file = path.as_ref().map(|path| ConfigFile::read(path, sources, Reading::Verbatim)).transpose()?;
     let layers = Layers::read(sources, file.as_ref(), &defaults)?;
 
-    let loaded = layers.merge(sources, defaults).map_err(|error| match &file {
+    let mut loaded = layers.merge(sources, defaults.clone()).map_err(|error| match &file {
         Some(file) => layers.locate(&error, file),
         None => error,
     })?;
+
+    let former = path.as_ref().and_then(|path| read_former(path, sources, defaults));
+    if let (Some(file), Some(former)) = (&file, former.filter(|former| *former != loaded.config)) {
+        refuse_changed_rules(file, &former, &loaded.config)?;
+        loaded.warnings.extend(respelled_locations(&former, &loaded.config));
+        loaded.config.common.former = Some(Box::new(former));
+    }
     Ok(LoadedConfig { file: path, ..loaded })
+}
+
+/// Returns the configuration as version 0.4 read it, unless that version refused it.
+fn read_former(path: &Path, sources: &Sources, defaults: Value) -> Option<Config> {
+    let file = ConfigFile::read(path, sources, Reading::Former).ok()?;
+    let layers = Layers::read(sources, Some(&file), &defaults).ok()?;
+    Some(layers.merge(sources, defaults).ok()?.config)
+}
+
+/// Returns a warning for each place of stored lines that has another name than in `former`.
+fn respelled_locations(former: &Config, config: &Config) -> Vec<String> {
+    let places = |config: &Config| {
+        [
+            ("common.storage", config.common.storage.location()),
+            ("compactor.archive", config.compactor.archive().map_or_default(Storage::location)),
+            ("ruler_storage", config.ruler_storage.bucket().map_or_default(Storage::location)),
+            ("no_auth_tenant", config.no_auth_tenant.clone()),
+        ]
+    };
+    let changed = places(former).into_iter().zip(places(config)).filter(|(before, now)| before != now);
+    let warnings = changed.map(|((key, before), (_, now))| {
+        format!("{key} is {now}, but Skald 0.4 read it as {before}; write the one that you mean in quotes, with $$ for a dollar")
+    });
+    warnings.collect()
+}
+
+/// Fails if a retention rule or a mask depends on a `$NAME`. As text, it would expire or leak lines that it used to protect.
+fn refuse_changed_rules(file: &ConfigFile, former: &Config, config: &Config) -> Result<()> {
+    let former = &former.limits_config.limits;
+    let limits = &config.limits_config.limits;
+    let has_changed = former.retention_stream != limits.retention_stream
+        || former.ingestion_rules != limits.ingestion_rules;
+    if has_changed && file.braceless_line.is_some() {
+        bail!(
+            "{}: retention_stream or ingestion_rules has a $NAME, which is not expanded; write ${{NAME}} to expand it, \
+             or $$ for a dollar",
+            file.name
+        );
+    }
+    Ok(())
 }
 
 fn first_existing(files: &[PathBuf]) -> Result<Option<PathBuf>> {
@@ -75,18 +122,20 @@ impl Layers {
         })
     }
 
-    fn merge(&self, sources: &Sources, mut defaults: Value) -> Result<LoadedConfig> {
+    fn merge(&self, sources: &Sources, mut tree: Value) -> Result<LoadedConfig> {
         // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
-        defaults["limits_config"] = Value::Object(Map::new());
-        let figment = self.iter().fold(Figment::from(Serialized::defaults(defaults)), Figment::merge);
-        let mut config = extract(&figment)?;
+        tree["limits_config"] = Value::Object(Map::new());
+        for layer in self.iter() {
+            merge(&mut tree, &layer.tree);
+        }
+        let mut config = self.extract(&tree)?;
 
         let memory_limit = match config.common.memory_limit {
             0 => sources.cgroup_limit.map(MemoryLimit::Detected),
             bytes => Some(MemoryLimit::Configured(bytes)),
         };
         if let Some(limit) = memory_limit {
-            config = self.scale_budgets(figment, &config, limit)?;
+            config = self.scale_budgets(tree, &config, limit)?;
         }
 
         if self.shares_loki_store() {
@@ -110,10 +159,26 @@ impl Layers {
     }
 
     /// Scales the memory budgets that no layer sets to `limit`, and merges them as a last layer.
-    fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config> {
+    fn scale_budgets(&self, mut tree: Value, config: &Config, limit: MemoryLimit) -> Result<Config> {
         let roles = target::roles(&config.target);
         let budgets = memory::derive_budgets(limit, &roles, &to_tree(config), |key| self.sets(key));
-        extract(&budgets.into_iter().fold(figment, Figment::merge))
+        for (key, budget) in budgets {
+            *slot(&mut tree, key) = budget;
+        }
+        self.extract(&tree)
+    }
+
+    /// Converts the merged `tree`. An error names the key and its source.
+    fn extract(&self, tree: &Value) -> Result<Config> {
+        yaml::from_json(tree).map_err(|error| {
+            let mut sources: Vec<_> = self.iter().filter_map(|layer| layer.describe(&error.path)).collect();
+            // A section may have keys from several layers, whereas the last layer decides any other value.
+            if sources.len() > 1 && error.path.iter().fold(tree, |value, key| &value[key]).is_object() {
+                sources.clear();
+            }
+            let source = sources.pop().unwrap_or_else(|| error.path.join("."));
+            anyhow!("{source}: {}", error.to_string().trim_prefix("invalid value: "))
+        })
     }
 
     /// Returns `true` if the file points at the store of Loki's own data, and no layer chooses a prefix in it.
@@ -156,13 +221,6 @@ impl Layers {
     fn iter(&self) -> impl Iterator<Item = &Layer> {
         std::iter::once(&self.default_environment).chain(&self.file).chain([&self.environment, &self.flags])
     }
-}
-
-fn extract(figment: &Figment) -> Result<Config> {
-    figment.extract().map_err(|errors| {
-        let lines: Vec<_> = errors.into_iter().map(|error| layer::describe_error(&error)).collect();
-        Error::msg(lines.join("\n"))
-    })
 }
 
 /// Appends `hint` to the message of `error`, as a line of its own.

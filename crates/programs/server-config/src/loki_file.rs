@@ -95,8 +95,8 @@ pub(crate) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     }
 }
 
-/// Applies Loki's defaults to unset keys: listen on all interfaces but only on Loki's ports, and require a
-/// tenant ID in each request.
+/// Applies Loki's defaults to unset keys: listen on all interfaces but only on Loki's ports, require a
+/// tenant ID in each request, and accept delete requests only with retention.
 fn apply_loki_defaults(tree: &mut Value) {
     for key in ["server.http_listen_address", "server.grpc_listen_address"] {
         let address = slot(tree, key);
@@ -115,6 +115,11 @@ fn apply_loki_defaults(tree: &mut Value) {
         tree["auth_enabled"] = true.into();
     }
 
+    let admin_open = slot(tree, "auth.admin_open");
+    if admin_open.is_null() {
+        *admin_open = "loki".into();
+    }
+
     // In Loki, these default to 0, which disables them. Skald always rejoins, to heal partitions, and always bounds memory.
     for key in ["memberlist.rejoin_interval", "distributor.max_inflight_bytes"] {
         if is_off(get(tree, key)) || get(tree, key) == "0B" {
@@ -127,7 +132,7 @@ fn apply_loki_defaults(tree: &mut Value) {
 /// The rule replaces the built-in attribute list, which `ignore_defaults` turns off. If the file has already
 /// set `ignore_defaults`, it does not want default labels, and no rule is added.
 fn convert_otlp_labels(tree: &mut Value, attributes: &Value, precedence: &mut Precedence) {
-    if std::mem::replace(slot(tree, IGNORE_OTLP_LABELS), true.into()) == true {
+    if super::keys::is_true(&std::mem::replace(slot(tree, IGNORE_OTLP_LABELS), true.into())) {
         precedence.report(IGNORE_OTLP_LABELS, OTLP_LABELS);
         return;
     }

@@ -280,12 +280,17 @@ impl OverrideFiles {
         on_invalid: &mut dyn FnMut(&str, Error) -> Result<()>,
     ) -> Result<TenantOverrides> {
         let mut overrides = BTreeMap::<TenantId, LimitOverrides>::new();
+        let mut origins = BTreeMap::<TenantId, Vec<_>>::new();
         let defaults = to_tree(&Config::default());
-        for (path, text) in self.paths.iter().zip(contents) {
-            let file = ConfigFile::parse(path, text)?;
-            for (name, section) in tenant_sections(&file)? {
-                match parse_tenant(&file, &name, &section, &defaults) {
-                    Ok(ParsedTenant { id, limits }) => overrides.entry(id).or_default().extend(limits),
+        let files = self.paths.iter().zip(contents).map(|(path, text)| ConfigFile::parse(path, text));
+        let files = files.collect::<Result<Vec<_>>>()?;
+        for file in &files {
+            for (name, section) in tenant_sections(file)? {
+                match parse_tenant(file, &name, &section, &defaults) {
+                    Ok(ParsedTenant { id, limits }) => {
+                        origins.entry(id.clone()).or_default().push((file, limits.clone()));
+                        overrides.entry(id).or_default().extend(limits);
+                    }
                     Err(error) => on_invalid(&name, error)?,
                 }
             }
@@ -298,7 +303,12 @@ impl OverrideFiles {
                     limits.insert(tenant.clone(), Arc::new(merged));
                 }
                 Err(error) => {
-                    on_invalid(tenant.as_str(), anyhow!("overrides of tenant {tenant}: {error}"))?;
+                    // Blame the last file that is invalid by itself, or else the last file.
+                    let base = self.base_for(tenant);
+                    let origins = &origins[tenant];
+                    let culprit = origins.iter().rposition(|(_, own)| base.with_overrides(own).is_err());
+                    let (file, _) = origins[culprit.unwrap_or(origins.len() - 1)];
+                    on_invalid(tenant.as_str(), file.error(format!("overrides.{tenant}: {error}")))?;
                 }
             }
         }

@@ -115,7 +115,7 @@ pub(crate) fn extract_credentials(s3: &mut S3Config) {
 /// Returns `true` if the section has settings that imply TLS.
 fn has_tls_settings(section: &Value) -> bool {
     let Some(http) = section.get("http_config") else { return false };
-    http.get("ca_file").is_some_and(|file| file != "") || http["insecure_skip_verify"] == true
+    http.get("ca_file").is_some_and(|file| file != "") || crate::keys::is_true(&http["insecure_skip_verify"])
 }
 
 /// Decodes percent escapes such as `%2F`.

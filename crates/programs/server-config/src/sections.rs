@@ -152,7 +152,7 @@ impl From<OtlpPort> for String {
 #[serde(default)]
 pub struct IngesterClientSection {
     /// Timeouts for calls to remote ingesters and queriers.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "skald_config::yaml::flattened")]
     pub rpc: skald_rpc::grpc::ClientConfig,
     /// TLS for calls to all other Skald processes. Loki has a separate section for each role.
     pub grpc_client_config: ClientTlsConfig,
@@ -190,6 +190,9 @@ skald_config::with_defaults! {
         /// separate location.
         #[serde(skip)]
         pub loki_storage: Option<Storage> = None,
+        /// The configuration as version 0.4 read the same file, if that differs.
+        #[serde(skip)]
+        pub former: Option<Box<crate::Config>> = None,
     }
 }
 
@@ -677,10 +680,10 @@ impl ChunkCacheSection {
 #[serde(default)]
 pub struct CompactorSection {
     /// Compaction and vacuum settings.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "skald_config::yaml::flattened")]
     pub compaction: skald_compactor::Config,
     /// Retention and delete request settings.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "skald_config::yaml::flattened")]
     pub removal: skald_removal::Config,
     /// Second store that receives expired entries, with the keys of `common.storage`; see
     /// [Archiving](archive.md).
@@ -706,7 +709,7 @@ pub struct RulerStorage {
     /// `backend` is an alias for it.
     ///
     /// Default: no separate store.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "skald_config::yaml::flattened")]
     pub(crate) bucket: Storage,
 }
 

@@ -16,7 +16,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::keys::{MovedSection, is_off};
+use super::keys::{MovedSection, is_off, is_true};
 use super::precedence::{Precedence, slot, take, take_section};
 use super::{s3_url, storage_class};
 
@@ -296,10 +296,6 @@ fn kind(backend: &str) -> Option<&str> {
         "s3" | "gcs" | "azure" | "filesystem" => Some(backend),
         _ => None,
     }
-}
-
-fn is_true(value: &Value) -> bool {
-    value == true || value == "true"
 }
 
 /// Returns the object store of the latest period in `schema_config`. Falls back to the index store, which is

@@ -293,10 +293,13 @@ fn suggests_closest_key() {
 
 #[test]
 fn reports_invalid_values() {
-    check_error("server: {http_listen_port: abc}", &["server.http_listen_port", "u16", "abc", "skald.yaml"]);
+    check_error(
+        "server: {http_listen_port: abc}",
+        &["server.http_listen_port", "an int", "abc", "skald.yaml"],
+    );
     check_error("server: {http_listen_port: 70000}", &["server.http_listen_port", "70000"]);
     check_error("server: 7", &["server: expected a map"]);
-    check_error("auth_enabled: maybe", &["auth_enabled", "boolean", "maybe"]);
+    check_error("auth_enabled: maybe", &["auth_enabled", "a bool", "maybe"]);
     check_error("ingester: {flush_interval: soon}", &["ingester.flush_interval", "soon", "30s"]);
     check_error("ingester: {memory_budget: 1 XB}", &["ingester.memory_budget", "1 XB", "256KB"]);
     check_error("limits_config: {max_line_size: big}", &["limits_config", "max_line_size", "big"]);
@@ -520,4 +523,50 @@ fn rejects_missing_file() {
     let error =
         Config::load(&Sources { files: vec!["no/such.yaml".into()], ..Sources::default() }).unwrap_err();
     assert_eq!(error.to_string(), "configuration file no/such.yaml does not exist");
+}
+
+#[test]
+fn text_settings_keep_their_spelling() {
+    for text in ["2024.10", "007", "1e3", "0x1F", "1_000", "no", "True", "42", "12345678901234567890123"] {
+        let yaml =
+            "no_auth_tenant: TEXT\ncommon: {storage: {prefix: TEXT}}\nserver: {http_allowed_hosts: [TEXT]}
+ruler: {external_labels: {a: TEXT}, alert_relabel_configs: [{target_label: a, replacement: TEXT, modulus: 2}]}
+limits_config: {ingestion_rules: [{name: TEXT, query: '{}', action: sample, rate: 0.10}]}";
+        let config = load_yaml(&yaml.replace("TEXT", text)).unwrap().config;
+        let rule = &config.limits_config.limits.ingestion_rules[0];
+        let values = [
+            &config.no_auth_tenant,
+            &config.common.storage.prefix,
+            &config.server.http_allowed_hosts[0],
+            &config.ruler.external_labels["a"],
+            &config.ruler.alertmanager.alert_relabel_configs[0].replacement,
+            &rule.name,
+        ];
+        assert_eq!((values, rule.rate), ([&text.to_owned(); 6], Some(0.1)));
+        assert_eq!(load_environment(&[("SKALD_NO_AUTH_TENANT", text)]).unwrap().no_auth_tenant, text);
+    }
+}
+
+#[test]
+fn variable_without_braces_is_text_but_cannot_change_a_retention_rule() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("skald.yaml");
+    let load = |text: &str| {
+        std::fs::write(&file, text).unwrap();
+        let environment = vec![("APP".to_owned(), "api".to_owned())];
+        Config::load(&Sources {
+            files: vec![file.clone()],
+            expand_env: true,
+            environment,
+            ..Sources::default()
+        })
+    };
+
+    let LoadedConfig { config, warnings, .. } = load("common: {storage: {prefix: a$APP$other}}").unwrap();
+    assert_eq!(config.common.storage.prefix, "a$APP$other");
+    assert_eq!(config.common.former.unwrap().common.storage.prefix, "aapi");
+    assert!(warnings[0].contains("without braces"), "{warnings:?}");
+
+    let rule = r#"limits_config: {retention_stream: [{selector: '{app="$APP"}', period: 365d}]}"#;
+    assert!(load(rule).unwrap_err().to_string().contains("${NAME}"));
 }

@@ -1,6 +1,8 @@
 //! The constraints on a configuration that its types do not enforce.
 //!
-//! Nothing here reads a file, so that a configuration can be checked on another machine.
+//! Nothing here reads a file, so that a command on another machine can load the configuration.
+
+use std::net::IpAddr;
 
 use anyhow::{Result, anyhow, ensure};
 use skald_model::TenantId;
@@ -14,6 +16,7 @@ impl Config {
     pub(crate) fn validate(&self) -> Result<()> {
         self.validate_default_tenant()?;
         self.validate_server()?;
+        self.validate_hosts()?;
         self.validate_ingester()?;
         self.validate_tracing()?;
         self.auth.oidc.validate()?;
@@ -46,11 +49,33 @@ impl Config {
             "invalid server.http_path_prefix {prefix:?}: must start with / and must not end with /"
         );
 
+        ensure!(
+            !prefix.contains(['{', '}']) && !prefix.contains("/*") && !prefix.contains("/:"),
+            "invalid server.http_path_prefix {prefix:?}: must have no braces, and no segment that starts with * or :"
+        );
+
         for (name, template) in &self.server.ui_field_links {
             ensure!(
                 (template.starts_with("https://") || template.starts_with("http://"))
                     && template.contains("{value}"),
                 "invalid server.ui_field_links.{name}: expected an HTTP URL that contains {{value}}"
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_hosts(&self) -> Result<()> {
+        let hosts = [
+            ("server.http_listen_address", &self.server.http_listen_address),
+            ("server.grpc_listen_address", &self.server.grpc_listen_address),
+            ("common.instance_addr", &self.common.instance_addr),
+            ("memberlist.advertise_addr", &self.memberlist.advertise_addr),
+        ];
+        let bound = self.memberlist.bind_addr.iter().map(|host| ("memberlist.bind_addr", host));
+        for (key, host) in hosts.into_iter().chain(bound) {
+            ensure!(
+                is_host(host),
+                "invalid {key} {host:?}: expected an IP address or a host name, without a port"
             );
         }
         Ok(())
@@ -112,6 +137,15 @@ impl Config {
         self.server.tls_policy().validate()?;
         self.ingester_client.grpc_client_config.validate(CLIENT_TLS)
     }
+}
+
+/// Returns `true` if `text` is empty, or has the form of an IP address or a host name.
+fn is_host(text: &str) -> bool {
+    let address = text.trim_matches(['[', ']']).split('%').next().unwrap_or_default();
+    let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_dotted_quad =
+        text.split('.').count() >= 4 && text.split('.').all(|part| part.parse::<u32>().is_ok());
+    address.parse::<IpAddr>().is_ok() || (is_name && !is_dotted_quad)
 }
 
 /// Returns `true` if `location` is `parent` or lies below it.

@@ -74,7 +74,7 @@ skald_config::with_defaults! {
         /// Default: `external_url` unless `datasource_uid` is set, or else the ruler's own address.
         pub ui_url: SecretUrl = SecretUrl::default(),
         /// Notifier settings.
-        #[serde(flatten)]
+        #[serde(flatten, deserialize_with = "skald_config::yaml::flattened")]
         pub alertmanager: AlertmanagerConfig = AlertmanagerConfig::default(),
         /// Discovery of rules in Kubernetes custom resources.
         pub kubernetes: KubernetesConfig = KubernetesConfig::default(),

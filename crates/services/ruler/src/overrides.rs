@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use skald_config::yaml;
 use skald_secret::{Secret, omit_input};
 
 use crate::channels::{ChannelConfigs, validate_channels};
@@ -23,6 +24,12 @@ pub struct InvalidOverride(String);
 impl From<serde_json::Error> for InvalidOverride {
     fn from(error: serde_json::Error) -> Self {
         Self(omit_input(error))
+    }
+}
+
+impl From<yaml::Error> for InvalidOverride {
+    fn from(error: yaml::Error) -> Self {
+        Self(omit_input(error.to_string().split(", got ").next().unwrap_or_default()))
     }
 }
 
@@ -113,11 +120,11 @@ fn parse<T: DeserializeOwned + Default>(overrides: &Secret) -> Result<T, Invalid
     if overrides.is_empty() {
         return Ok(T::default());
     }
-    Ok(serde_json::from_str(overrides.expose())?)
+    Ok(yaml::from_json(&serde_json::from_str(overrides.expose())?)?)
 }
 
 fn deserialize<T: DeserializeOwned>(keys: &Keys) -> Result<T, InvalidOverride> {
-    Ok(serde_json::from_value(Value::Object(keys.clone()))?)
+    Ok(yaml::from_json(&Value::Object(keys.clone()))?)
 }
 
 #[cfg(test)]

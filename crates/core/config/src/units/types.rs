@@ -1,9 +1,8 @@
 //! Durations and byte sizes, parsed and formatted as in Promtail.
 
-use std::fmt;
 use std::time::Duration;
 
-use serde::de::{Error as _, Visitor};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_literals::units;
 
@@ -76,34 +75,7 @@ impl Size {
 
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(SizeVisitor)
-    }
-}
-
-/// Accepts a number of bytes, or a string with a unit.
-struct SizeVisitor;
-
-impl Visitor<'_> for SizeVisitor {
-    type Value = Size;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a size in bytes")
-    }
-
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Size, E> {
-        Size::parse(text).map_err(E::custom)
-    }
-
-    fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<Size, E> {
-        usize::try_from(bytes).map(Size).map_err(E::custom)
-    }
-
-    fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<Size, E> {
-        usize::try_from(bytes).map(Size).map_err(E::custom)
-    }
-
-    fn visit_f64<E: serde::de::Error>(self, bytes: f64) -> Result<Size, E> {
-        Ok(Size(bytes as usize))
+        Self::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -117,6 +89,7 @@ mod tests {
         assert_eq!(Period::parse("1d").unwrap(), Period::seconds(86_400));
         assert!(Period::parse("soon").unwrap_err().to_string().contains("soon"));
         assert_eq!([Size::parse("256kb"), Size::parse("10b")], [Ok(Size(262_144)), Ok(Size(10))]);
+        assert_eq!([Size::parse("1e+06"), Size::parse("1_000")], [Ok(Size(1_000_000)), Ok(Size(1000))]);
         assert!(Size::parse("10 apples").is_err());
     }
 }

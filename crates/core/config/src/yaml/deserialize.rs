@@ -6,7 +6,7 @@ use serde::forward_to_deserialize_any;
 
 use super::error::Error;
 use super::node::{Node, NodeKind};
-use super::scalar::Scalar;
+use super::scalar::{Scalar, Schema};
 
 /// Below this magnitude, about 2^53, a float without a fraction converts to an integer exactly.
 const MAX_EXACT_FLOAT: f64 = 9e15;
@@ -33,20 +33,27 @@ impl Node {
     }
 
     /// Returns the value as an integer of type `T`. Also accepts a float such as `1e3`.
-    fn to_integer<T: TryFrom<i64>>(&self) -> Result<T, Error> {
+    fn to_integer<T: TryFrom<i128>>(&self) -> Result<T, Error> {
         let integer = match self.resolve_scalar() {
-            Some(Scalar::Int(integer)) => integer,
+            Some(Scalar::Int(integer)) => Some(integer.into()),
             Some(Scalar::Float(float)) if float.fract() == 0.0 && float.abs() < MAX_EXACT_FLOAT => {
-                float as i64
+                Some(float as i128)
             }
-            _ => return Err(self.type_error("an int")),
+            // An integer that exceeds `i64` resolves to a float.
+            Some(Scalar::Float(_)) => self.as_str().and_then(|text| text.parse().ok()),
+            _ => None,
         };
-        T::try_from(integer).map_err(|_| self.type_error("an int"))
+        let integer = integer.ok_or_else(|| self.type_error("an int"))?;
+        T::try_from(integer)
+            .map_err(|_| self.type_error(&format!("an int in the range of {}", std::any::type_name::<T>())))
     }
 
     /// Returns the typed value of an unquoted scalar, or `None` for any other node.
     fn resolve_scalar(&self) -> Option<Scalar> {
         match &self.kind {
+            NodeKind::Scalar { text, schema: Some(Schema::Text) } => {
+                Some(Scalar::resolve(text.trim())).filter(|scalar| *scalar != Scalar::Null)
+            }
             NodeKind::Scalar { text, schema: Some(_) } => Some(Scalar::resolve(text)),
             _ => None,
         }
@@ -103,6 +110,10 @@ impl<'de> Deserializer<'de> for &'de Node {
         visitor.visit_i64(self.to_integer()?)
     }
 
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u8(self.to_integer()?)
+    }
+
     fn deserialize_u16<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_u16(self.to_integer()?)
     }
@@ -142,7 +153,7 @@ impl<'de> Deserializer<'de> for &'de Node {
             _ if self.is_null() => &[],
             _ => return Err(self.collection_error("a map")),
         };
-        visitor.visit_map(MappingAccess { rest: pairs, value: None }).map_err(|e: Error| e.or_line(self.line))
+        visitor.visit_map(MappingAccess { rest: pairs, pair: None }).map_err(|e: Error| e.or_line(self.line))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -173,7 +184,7 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 
     forward_to_deserialize_any! {
-        i8 i16 i128 u8 u128 f32 char bytes byte_buf unit unit_struct tuple tuple_struct ignored_any
+        i8 i16 i128 u128 f32 char bytes byte_buf unit unit_struct tuple tuple_struct ignored_any
     }
 }
 
@@ -188,7 +199,8 @@ impl<'de> IntoDeserializer<'de, Error> for &'de Node {
 /// Iterates over the pairs of a mapping. An error in a key reports the line of that key.
 struct MappingAccess<'de> {
     rest: &'de [(Node, Node)],
-    value: Option<&'de Node>,
+    /// The pair whose key was read last.
+    pair: Option<(&'de Node, &'de Node)>,
 }
 
 impl<'de> MapAccess<'de> for MappingAccess<'de> {
@@ -197,7 +209,7 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let Some(((key, value), rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
-        self.value = Some(value);
+        self.pair = Some((key, value));
 
         seed.deserialize(key).map(Some).map_err(|error| {
             // In `{password: a,b}` and `{password:a}`, YAML reads part of the secret as a key without a value.
@@ -213,8 +225,8 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        let value =
-            self.value.take().ok_or_else(|| de::Error::custom("next_value called before next_key"))?;
-        seed.deserialize(value).map_err(|e| e.or_line(value.line))
+        let (key, value) =
+            self.pair.take().ok_or_else(|| de::Error::custom("next_value called before next_key"))?;
+        seed.deserialize(value).map_err(|e| e.or_line(value.line).below(key.as_str().unwrap_or_default()))
     }
 }

@@ -11,6 +11,8 @@ pub struct Error {
     pub line: usize,
     /// What is wrong.
     pub kind: ErrorKind,
+    /// The keys that lead to the value, outermost first. They are not displayed.
+    pub path: Vec<String>,
 }
 
 /// The kinds of [`Error`].
@@ -31,9 +33,19 @@ pub enum ErrorKind {
 }
 
 impl Error {
+    pub(super) fn new(line: usize, kind: ErrorKind) -> Self {
+        Self { line, kind, path: Vec::new() }
+    }
+
     /// Creates an error for an invalid key or value.
     pub fn invalid(line: usize, message: impl Into<String>) -> Self {
-        Self { line, kind: ErrorKind::Invalid(message.into()) }
+        Self::new(line, ErrorKind::Invalid(message.into()))
+    }
+
+    /// Records that the value lies below `key`.
+    pub(super) fn below(mut self, key: &str) -> Self {
+        self.path.insert(0, key.to_owned());
+        self
     }
 
     /// Attaches a line number, unless a nested value has attached one.

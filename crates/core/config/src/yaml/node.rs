@@ -41,10 +41,11 @@ impl Node {
         Self { line, kind: NodeKind::Mapping(Arc::new(pairs)) }
     }
 
-    /// Converts JSON, such as a Kubernetes object, so that it is deserialized by the rules of a file.
+    /// Converts JSON, such as a Kubernetes object, so that it is deserialized by the rules of a file. A string is
+    /// also read as a number or a boolean if the target type requires one.
     pub fn from_json(value: &Value) -> Self {
         match value {
-            Value::String(text) => Self::scalar(NO_LINE, text, None),
+            Value::String(text) => Self::scalar(NO_LINE, text, Some(Schema::Text)),
             Value::Array(items) => Self::sequence(NO_LINE, items.iter().map(Self::from_json).collect()),
             Value::Object(map) => {
                 let pairs =
@@ -70,7 +71,7 @@ impl Node {
 
     /// Returns `true` for `null`, `~` and a missing value.
     pub fn is_null(&self) -> bool {
-        matches!(&self.kind, NodeKind::Scalar { text, schema: Some(_) } if Scalar::resolve(text) == Scalar::Null)
+        matches!(&self.kind, NodeKind::Scalar { text, schema: Some(schema) } if schema.resolve(text) == Scalar::Null)
     }
 
     /// Returns the items of a sequence. Other nodes have none.
@@ -93,7 +94,11 @@ impl Node {
     /// command-line overrides.
     pub fn set(&mut self, path: &[&str], text: &str) {
         let Some((key, rest)) = path.split_first() else {
-            *self = Node::scalar(NO_LINE, text, Some(Schema::Legacy));
+            *self = if text.is_empty() {
+                Node::default()
+            } else {
+                Node::scalar(NO_LINE, text, Some(Schema::Text))
+            };
             return;
         };
 

@@ -54,7 +54,7 @@ pub fn parse(text: &str, options: Options) -> Result<Node, Error> {
 pub fn parse_first(text: &str, options: Options) -> Result<Node, Error> {
     // The parser rejects tabs as indentation, except at the very start of the text.
     if text.starts_with('\t') {
-        return Err(Error { line: 1, kind: ErrorKind::Syntax("indent with spaces, not tabs".into()) });
+        return Err(Error::new(1, ErrorKind::Syntax("indent with spaces, not tabs".into())));
     }
     documents(text, options).next().transpose().map(Option::unwrap_or_default)
 }
@@ -70,9 +70,7 @@ pub fn documents(text: &str, options: Options) -> impl Iterator<Item = Result<No
     let documents =
         Parser::new_from_str_with_options(text, parser_options).filter_map(move |event| match event {
             Ok((event, span)) => builder.handle_event(event, span.start.line()).transpose(),
-            Err(error) => {
-                Some(Err(Error { line: error.marker().line(), kind: ErrorKind::Syntax(error.info()) }))
-            }
+            Err(error) => Some(Err(Error::new(error.marker().line(), ErrorKind::Syntax(error.info())))),
         });
 
     // Yield the first error, and then stop.
@@ -155,12 +153,12 @@ impl TreeBuilder {
     /// Adds another copy of the subtree at `anchor`, and charges it to the budget for aliases.
     fn add_alias(&mut self, anchor: usize, line: usize) -> Result<Option<Node>, Error> {
         let Some(subtree) = self.anchors.get(&anchor).cloned() else {
-            return Err(Error { line, kind: ErrorKind::Syntax("an anchor contains itself".into()) });
+            return Err(Error::new(line, ErrorKind::Syntax("an anchor contains itself".into())));
         };
 
         self.alias_bytes += subtree.bytes;
         if self.alias_bytes > self.options.max_alias_bytes {
-            return Err(Error { line, kind: ErrorKind::ExcessiveAliasing(self.options.max_alias_bytes) });
+            return Err(Error::new(line, ErrorKind::ExcessiveAliasing(self.options.max_alias_bytes)));
         }
         self.add(subtree, NO_ANCHOR)
     }
@@ -168,7 +166,7 @@ impl TreeBuilder {
     /// Appends `subtree` to the innermost open collection. Without one, it is the root, and is returned.
     fn add(&mut self, subtree: Subtree, anchor: usize) -> Result<Option<Node>, Error> {
         if self.stack.len() + subtree.depth > MAX_DEPTH {
-            return Err(Error { line: subtree.node.line, kind: ErrorKind::TooDeep });
+            return Err(Error::new(subtree.node.line, ErrorKind::TooDeep));
         }
         if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, subtree.clone());
@@ -209,7 +207,8 @@ fn collect_pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, Error> {
                 format!("duplicate key {text}, first defined on line {first}"),
             ));
         } else {
-            pairs.push((key.clone(), value.clone()));
+            // A key is never null, so that a tenant or a label can be called `null`.
+            pairs.push((Node::scalar(key.line, text, schema.and(Some(Schema::Text))), value.clone()));
         }
     }
 

@@ -3,26 +3,26 @@
 /// The rules that decide the type of a plain scalar when the value being deserialized accepts any type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schema {
-    /// `yes`, `off`, `010` and `1_000` are strings, so that a name or a password keeps its text.
+    /// A scalar is a number or a boolean only if JSON spells that value in the same way. `1.10`, `1e3`, `010` and `True` are
+    /// strings, so that a name or a password keeps its text.
     Core,
-    /// `yes`, `off`, `010` and `1_000` are booleans and numbers, as in YAML 1.1 and in Promtail's pipeline stages.
-    Legacy,
+    /// `1.10`, `1e3`, `0x1F` and `True` lose their spelling, as in the server's configuration up to version 0.4. It tells
+    /// where that version has stored its data.
+    Lossy,
+    /// Every scalar is a string, also an empty one and `null`.
+    Text,
 }
 
 impl Schema {
-    /// Resolves `text` as YAML 1.1. The core schema then turns the ambiguous spellings back into strings.
+    /// Resolves `text` as YAML 1.1, and turns the spellings that this schema keeps back into strings.
     pub(super) fn resolve(self, text: &str) -> Scalar {
-        let is_legacy_number = text.contains('_') || matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
-        match Scalar::resolve(text) {
-            scalar if self == Self::Legacy => scalar,
-            // Only `true` and `false` remain booleans.
-            Scalar::Bool(value) if !text.eq_ignore_ascii_case(&value.to_string()) => Scalar::String,
-            Scalar::Int(_) | Scalar::Float(_) if is_legacy_number => Scalar::String,
-            // The value may become JSON, which has no infinity or NaN. An integer too large for `i64` would lose
-            // digits as a float.
-            Scalar::Float(value) if !value.is_finite() || !text.contains(['.', 'e', 'E']) => Scalar::String,
-            scalar => scalar,
-        }
+        let scalar = Scalar::resolve(text);
+        let is_typed = match self {
+            Self::Core => scalar.is_spelled(text),
+            Self::Lossy => scalar.is_unambiguous(text),
+            Self::Text => false,
+        };
+        if is_typed { scalar } else { Scalar::String }
     }
 }
 
@@ -51,6 +51,29 @@ impl Scalar {
             "-.inf" | "-.Inf" | "-.INF" => Self::Float(f64::NEG_INFINITY),
             ".nan" | ".NaN" | ".NAN" => Self::Float(f64::NAN),
             _ => Self::parse_number(text).unwrap_or(Self::String),
+        }
+    }
+
+    /// Returns `true` if converting the value to JSON and back to text yields `text`.
+    fn is_spelled(self, text: &str) -> bool {
+        match self {
+            Self::Null | Self::String => true,
+            Self::Bool(value) => value.to_string() == text,
+            Self::Int(value) => value.to_string() == text,
+            Self::Float(value) => {
+                serde_json::Number::from_f64(value).is_some_and(|json| json.to_string() == text)
+            }
+        }
+    }
+
+    /// Returns `true` if YAML 1.2 reads `text` as the same value, and JSON can hold it.
+    fn is_unambiguous(self, text: &str) -> bool {
+        let is_legacy_number = text.contains('_') || matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
+        match self {
+            Self::Null | Self::String => true,
+            Self::Bool(value) => text.eq_ignore_ascii_case(&value.to_string()),
+            Self::Int(_) => !is_legacy_number,
+            Self::Float(value) => !is_legacy_number && value.is_finite() && text.contains(['.', 'e', 'E']),
         }
     }
 
