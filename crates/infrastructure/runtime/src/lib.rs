@@ -62,7 +62,9 @@ pub use clock::{Clock, SystemClock};
 pub use deterministic::{Deterministic, blocking, random};
 pub use error_chain::format_error_chain;
 pub use fair_queue::{FairQueue, Permit};
-pub use file::{create_dir_durably, replace_file, sanitize_file_name, segment_numbers, sync_dir};
+pub use file::{
+    create_dir_durably, is_group_directory, replace_file, sanitize_file_name, segment_numbers, sync_dir,
+};
 pub use log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use metrics::declaration::{Instrument, Metric};
 pub use private_dir::PrivateDir;

@@ -66,15 +66,27 @@ impl TracingConfig {
             .find(|value| !value.is_empty())
             .map(SecretUrl::new)
     }
+
+    /// Checks the endpoint, without connecting to it. Must be called within a runtime.
+    ///
+    /// # Errors
+    /// Fails as the start of telemetry would.
+    pub fn verify(&self) -> Result<(), Error> {
+        self.exporter().map(drop)
+    }
+
+    fn exporter(&self) -> Result<Option<SpanExporter>, Error> {
+        let Some(endpoint) = self.endpoint() else { return Ok(None) };
+        let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint.expose()).build();
+        exporter.map(Some).map_err(|e| {
+            let reason = e.to_string().replace(endpoint.expose(), &endpoint.to_string());
+            Error::Otlp { endpoint, reason }
+        })
+    }
 }
 
 pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvider>, Error> {
-    let Some(endpoint) = config.endpoint() else { return Ok(None) };
-    let exporter =
-        SpanExporter::builder().with_tonic().with_endpoint(endpoint.expose()).build().map_err(|e| {
-            let reason = e.to_string().replace(endpoint.expose(), &endpoint.to_string());
-            Error::Otlp { endpoint, reason }
-        })?;
+    let Some(exporter) = config.exporter()? else { return Ok(None) };
 
     let name = crate::env_var("OTEL_SERVICE_NAME").unwrap_or_else(|| "skald".into());
     let resource = Resource::builder()

@@ -97,7 +97,7 @@ impl CacheFiles {
     /// # Errors
     /// Fails if the directory is not writable or is locked by another process.
     pub(super) fn open(directory: &Path, max_bytes: u64) -> io::Result<Self> {
-        fs::create_dir_all(directory)?;
+        skald_runtime::create_dir_durably(directory)?;
         let lock = File::create(directory.join("lock"))?;
         lock.try_lock().map_err(io::Error::from)?;
 
