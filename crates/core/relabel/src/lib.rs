@@ -84,7 +84,8 @@ impl Relabeling {
     /// Compiles the rules.
     ///
     /// # Errors
-    /// Fails on an unknown action, an invalid regex, or a missing or invalid field that an action requires.
+    /// Fails on an unknown action, an invalid regex, or a missing or invalid field that an action requires. Also
+    /// fails on a rule that is to select, but lacks its condition.
     pub fn compile(configs: &[RelabelConfig]) -> Result<Self, RelabelError> {
         configs.iter().map(Rule::compile).collect::<Result<_, _>>().map(Self)
     }
@@ -126,7 +127,33 @@ impl Rule {
             ));
         }
 
-        Ok(Self { config: config.clone(), action, regex })
+        let rule = Self { config: config.clone(), action, regex };
+        match rule.missing_condition() {
+            Some(missing) => Err(RelabelError(format!("relabel configuration for {name} action {missing}"))),
+            None => Ok(rule),
+        }
+    }
+
+    /// Says what a rule lacks that would drop everything, or could never drop what it names.
+    fn missing_condition(&self) -> Option<&'static str> {
+        let has_source = !self.config.source_labels.is_empty();
+        let has_regex = self.config.regex != RelabelConfig::default().regex;
+        match self.action {
+            Action::Drop | Action::KeepEqual | Action::DropEqual if !has_source => {
+                Some("requires 'source_labels'")
+            }
+            Action::Keep if !has_source && !self.matches("") => Some("requires 'source_labels'"),
+            Action::Drop | Action::LabelDrop if !has_regex => {
+                Some("requires a 'regex'; the default would drop everything")
+            }
+            Action::LabelDrop | Action::LabelKeep if self.config.regex.is_empty() => {
+                Some("has an empty 'regex'")
+            }
+            Action::LabelDrop | Action::LabelKeep if has_source => {
+                Some("takes no 'source_labels'; put the names into 'regex'")
+            }
+            _ => None,
+        }
     }
 
     fn apply(&self, labels: &mut TargetLabels) -> bool {
@@ -263,5 +290,20 @@ mod tests {
         let mut target = labels(&[("a", "server-17")]);
         hash.apply(&mut target);
         assert_eq!(target["shard"], "0");
+    }
+
+    #[test]
+    fn refuses_rule_without_its_condition() {
+        let compile = |yaml| Relabeling::compile(&[skald_config::yaml::from_str(yaml).unwrap()]);
+        for (yaml, missing) in [
+            ("{action: drop, regex: kube-system}", "source_labels"),
+            ("{action: keep, regex: prod}", "source_labels"),
+            ("{action: drop, source_labels: [a]}", "regex"),
+            ("{action: labeldrop, source_labels: [a]}", "regex"),
+            ("{action: labelkeep, regex: ''}", "regex"),
+        ] {
+            assert!(compile(yaml).unwrap_err().to_string().contains(missing), "{yaml}");
+        }
+        compile("{action: drop, source_labels: [a], regex: ''}").unwrap();
     }
 }

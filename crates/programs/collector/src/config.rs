@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use skald_config::expand::{Reference, find_references};
-use skald_config::yaml::{self, Options, Schema};
+use skald_config::yaml::{self, Options};
 use skald_scraper::PositionsConfig;
 
 use defaults::with_defaults;
@@ -148,7 +148,7 @@ impl Config {
 
     /// Parses a YAML configuration and applies `overrides`.
     pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self> {
-        let mut node = yaml::parse_first(text, Options { schema: Schema::Legacy, ..Options::default() })?;
+        let mut node = yaml::parse_first(text, Options::default())?;
         for (path, value) in &overrides.values {
             node.set(path, value);
         }
@@ -170,7 +170,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Validates the scrape configs. Pipeline stages are validated later, when they are compiled.
+    /// Validates the scrape configs. Pipeline stages are validated further when they are compiled.
     pub(crate) fn validate(&self) -> Result<()> {
         let mut names = BTreeSet::new();
         for scrape in &self.scrape_configs {
@@ -199,6 +199,10 @@ impl Config {
             let job = &scrape.job_name;
             for setting in scrape.ignored_settings() {
                 warnings.push(format!("job {job:?}: {setting} has no effect"));
+            }
+            let mistakes = skald_scraper::find_mistakes(&scrape.pipeline_stages);
+            for mistake in mistakes.iter().filter(|mistake| !mistake.is_fatal) {
+                warnings.push(format!("job {job:?}: {}", mistake.message));
             }
             if scrape.has_receivers() && scrape.has_file_targets() {
                 warnings.push(format!(
@@ -271,6 +275,7 @@ mod tests {
             ("scrape_configs: [{job_name: a, nope: 1}]", "nope"),
             ("scrape_configs: [{job_name: a, relabel_configs: [{action: copy}]}]", "action"),
             ("scrape_configs: [{job_name: a, file_sd_configs: [{files: [x.txt]}]}]", "x.txt"),
+            ("scrape_configs: [{job_name: a, pipeline_stages: [drop: {source: a, valeu: b}]}]", "valeu"),
             ("clients: [{url: x, batchwait: soon}]", "soon"),
         ] {
             let error = parse_and_validate(text).unwrap_err();

@@ -68,4 +68,4 @@ pub use inbox::{
 };
 pub use job::{Job, JobContext};
 pub use metrics::{BatchMetrics, JobMetrics};
-pub use pipeline::{Pipeline, TimeSource};
+pub use pipeline::{Mistake, Pipeline, TimeSource, find_mistakes};

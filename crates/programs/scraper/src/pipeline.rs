@@ -19,6 +19,7 @@ mod inspect;
 mod json;
 mod labels;
 mod launcher;
+mod lint;
 mod metrics;
 mod multiline;
 mod multiline_entry;
@@ -44,6 +45,7 @@ pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner
 pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
+pub use lint::{Mistake, find_mistakes};
 pub(crate) use stage::Context;
 
 /// The maximum nesting depth of `match` stages.
@@ -210,7 +212,14 @@ impl Compiler<'_> {
                 _ => bail!("pipeline stage must contain only one key"),
             };
 
-            self.add(name, value.clone(), depth).with_context(|| format!("invalid {name} stage config"))?;
+            // As in Promtail, the case of a setting's name does not matter.
+            let value = match value {
+                Yaml::Object(settings) if lint::known_keys(name).is_some() => {
+                    settings.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone())).collect()
+                }
+                value => value.clone(),
+            };
+            self.add(name, value, depth).with_context(|| format!("invalid {name} stage config"))?;
         }
         Ok(())
     }

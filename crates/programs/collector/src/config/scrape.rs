@@ -118,6 +118,11 @@ impl ScrapeConfig {
         Relabeling::compile(&self.relabel_configs)
             .with_context(|| format!("relabel_configs of job {job:?}"))?;
 
+        let mistakes = skald_scraper::find_mistakes(&self.pipeline_stages);
+        if let Some(mistake) = mistakes.iter().find(|mistake| mistake.is_fatal) {
+            bail!("pipeline_stages of job {job:?}: {}", mistake.message);
+        }
+
         for dns in &self.dns_sd_configs {
             dns.validate().with_context(|| format!("dns_sd_configs of job {job:?}"))?;
         }

@@ -20,7 +20,7 @@ use super::template::StageTemplate;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct RegexConfig {
+pub(super) struct RegexConfig {
     expression: String,
     source: Option<String>,
     replace: String,
@@ -110,12 +110,15 @@ impl Stage for RegexStage {
     }
 }
 
-/// The `replace` stage: replaces each capture group with the output of a template.
+/// What replaces a group if the template fails. The group may be a secret, so it cannot stay.
+const FAILED_REPLACEMENT: &[u8] = b"<template failed>";
+
+/// The `replace` stage: replaces each capture group, or without groups the whole match, with the output of a template.
 pub(super) struct ReplaceStage {
     regex: Regex,
     source: Option<NameId>,
-    /// The name of each capture group, starting with group 1. `None` for an unnamed group.
-    groups: Vec<Option<NameId>>,
+    /// The index and the name of each group to replace. Group 0 is the whole match.
+    groups: Vec<(usize, Option<NameId>)>,
     template: StageTemplate,
 }
 
@@ -125,12 +128,14 @@ impl ReplaceStage {
         let regex = config.compile()?;
         let source = config.source.map(|name| names.intern(&name));
 
-        let groups = regex.groups().iter().map(|name| Some(names.intern(name.as_deref()?))).collect();
+        let group_names = regex.groups().iter().map(|name| Some(names.intern(name.as_deref()?)));
+        let groups =
+            if regex.groups().is_empty() { vec![(0, None)] } else { (1..).zip(group_names).collect() };
         let template = StageTemplate::new(&config.replace, names)?;
         Ok(Self { regex, source, groups, template })
     }
 
-    /// Returns `text` with all capture groups replaced, or `None` if nothing matches or the template fails.
+    /// Returns `text` with all capture groups replaced, or `None` if nothing matches.
     /// Appends the replacement of each named group of the first match to `named`.
     fn replace(&self, entry: &Entry<'_>, text: &[u8], named: &mut Vec<(NameId, Vec<u8>)>) -> Option<Vec<u8>> {
         let mut out = vec![];
@@ -143,11 +148,13 @@ impl ReplaceStage {
             matched = true;
             let mut replaced_until = None;
 
-            for (group, name) in self.groups.iter().enumerate() {
-                let Some(span) = captures.get_group(group + 1) else { continue };
+            for (group, name) in &self.groups {
+                let Some(span) = captures.get_group(*group) else { continue };
                 let old = &text[span.start..span.end];
                 replacement.clear();
-                self.template.execute(entry, Some(ValueRef::Text(old)), &mut replacement).ok()?;
+                if self.template.execute(entry, Some(ValueRef::Text(old)), &mut replacement).is_err() {
+                    FAILED_REPLACEMENT.clone_into(&mut replacement);
+                }
 
                 // Skip groups nested in one that was already replaced, even an empty one at its very end.
                 if span.start >= written && replaced_until != Some(span.end) {
@@ -192,7 +199,7 @@ impl Stage for ReplaceStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LogfmtConfig {
+pub(super) struct LogfmtConfig {
     mapping: BTreeMap<String, Option<String>>,
     source: Option<String>,
 }

@@ -22,7 +22,7 @@ const DOCKER_FRAGMENT_BYTES: usize = 16 << 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct CriConfig {
+pub(super) struct CriConfig {
     max_partial_lines: Option<WeakString>,
     max_partial_line_size: WeakString,
     max_partial_line_size_truncate: WeakString,

@@ -31,7 +31,7 @@ enum StringOrList {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct DropConfig {
+pub(super) struct DropConfig {
     drop_counter_reason: Option<WeakString>,
     source: Option<StringOrList>,
     separator: Option<WeakString>,
@@ -113,7 +113,8 @@ impl DropStage {
             return self.regex.as_ref().is_none_or(|regex| regex.is_match(entry.line()));
         }
         if self.regex.is_none() && self.value.is_none() {
-            return self.sources.iter().all(|source| entry.value(*source).is_some());
+            // The `json` stage extracts null for a field that the line lacks.
+            return self.sources.iter().all(|source| entry.value_span(*source).is_some());
         }
 
         self.joined.clear();
@@ -191,7 +192,7 @@ impl RateLimiter {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LimitConfig {
+pub(super) struct LimitConfig {
     rate: WeakString,
     burst: WeakString,
     drop: WeakString,
@@ -283,7 +284,7 @@ impl Stage for LimitStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct SamplingConfig {
+pub(super) struct SamplingConfig {
     rate: WeakString,
     drop_counter_reason: Option<WeakString>,
 }
@@ -322,6 +323,9 @@ pub(super) struct MatchConfig {
     pub(super) stages: Option<Vec<Yaml>>,
     action: String,
     drop_counter_reason: Option<WeakString>,
+    /// In Promtail, it only labels a metric.
+    #[serde(rename = "pipeline_name")]
+    _pipeline_name: WeakString,
 }
 
 /// The `match` stage: runs its nested stages on the entries that match a selector, or drops those entries.
@@ -338,6 +342,7 @@ pub(super) struct MatchStage {
 struct LineFilter {
     pattern: LinePattern,
     is_negated: bool,
+    is_empty: bool,
 }
 
 enum LinePattern {
@@ -352,7 +357,7 @@ impl LineFilter {
             "|~" | "!~" => LinePattern::Regex(Regex::new(value, Mode::Search)?),
             _ => bail!("unexpected {operator:?}; only line filters may follow the stream selector"),
         };
-        Ok(Self { pattern, is_negated: operator.starts_with('!') })
+        Ok(Self { pattern, is_negated: operator.starts_with('!'), is_empty: value.is_empty() })
     }
 
     #[inline]
@@ -418,6 +423,19 @@ impl Stage for MatchStage {
         entry.extract_labels();
         Flow::Next
     }
+}
+
+/// Returns `true` if `selector` has no condition at all, or a line filter that every line passes.
+pub(super) fn has_empty_condition(selector: &str) -> bool {
+    let Some((labels, filters)) = find_selector_end(selector).map(|end| selector.split_at(end)) else {
+        return false;
+    };
+    let Ok(filters) = parse_line_filters(filters) else { return false };
+
+    let has_no_matcher =
+        label_text::parse_selector(labels).is_ok_and(|selector| selector.matchers.is_empty());
+    (has_no_matcher && filters.is_empty())
+        || filters.iter().any(|filter| filter.is_empty && !filter.is_negated)
 }
 
 /// Returns the offset just past the selector's closing brace.

@@ -42,7 +42,7 @@ const ASN: [LabelPath; 2] = [
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct GeoipConfig {
+pub(super) struct GeoipConfig {
     db: String,
     source: String,
     db_type: String,

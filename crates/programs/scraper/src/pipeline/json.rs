@@ -18,7 +18,7 @@ use super::stage::{Context, Flow, Stage, parse_config};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct JsonConfig {
+pub(super) struct JsonConfig {
     expressions: BTreeMap<String, Option<String>>,
     source: Option<String>,
     drop_malformed: bool,

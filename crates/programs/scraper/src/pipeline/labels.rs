@@ -106,7 +106,7 @@ pub(super) struct StaticLabelsStage(Vec<(NameId, Vec<u8>)>);
 
 impl StaticLabelsStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
-        let pairs: BTreeMap<String, Option<Yaml>> = parse_config(value)?;
+        let pairs: BTreeMap<String, String> = parse_config(value)?;
         if pairs.is_empty() {
             bail!("static_labels stage config cannot be empty");
         }
@@ -116,17 +116,6 @@ impl StaticLabelsStage {
             if !is_label_name(&name) {
                 bail!("invalid label name: {name}");
             }
-            let value = match value {
-                None | Some(Yaml::Null) => continue,
-                Some(Yaml::String(text)) => text,
-                Some(Yaml::Bool(flag)) => flag.to_string(),
-                Some(Yaml::Number(number)) => {
-                    number.as_f64().map_or_else(|| number.to_string(), |float| float.to_string())
-                }
-                Some(Yaml::Array(_) | Yaml::Object(_)) => {
-                    bail!("invalid value for static label {name}: expected a string");
-                }
-            };
             if !value.is_empty() {
                 labels.push((names.intern(&name), value.into_bytes()));
             }
@@ -184,7 +173,7 @@ impl Stage for LabelAllowStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TenantConfig {
+pub(super) struct TenantConfig {
     label: Option<String>,
     source: Option<String>,
     value: Option<String>,
@@ -242,7 +231,7 @@ impl Stage for TenantStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct OutputConfig {
+pub(super) struct OutputConfig {
     source: String,
 }
 
@@ -274,7 +263,7 @@ impl Stage for OutputStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct PackConfig {
+pub(super) struct PackConfig {
     labels: Vec<String>,
     ingest_timestamp: Option<bool>,
 }
@@ -354,7 +343,7 @@ pub(super) struct EventLogMessageStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct EventLogMessageConfig {
+pub(super) struct EventLogMessageConfig {
     source: Option<String>,
     overwrite_existing: bool,
     drop_invalid_labels: bool,

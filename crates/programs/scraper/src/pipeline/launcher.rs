@@ -13,7 +13,7 @@ pub(super) const RANK: &str = "rank";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LauncherConfig {
+pub(super) struct LauncherConfig {
     /// Whether to remove the rank prefix from the line.
     strip: bool,
 }

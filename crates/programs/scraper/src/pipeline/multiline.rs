@@ -36,7 +36,7 @@ const MAX_STARTED_STREAMS: usize = 100_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct MultilineConfig {
+pub(super) struct MultilineConfig {
     firstline: WeakString,
     max_lines: Option<WeakString>,
     max_wait_time: Option<WeakString>,

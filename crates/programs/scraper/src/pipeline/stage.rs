@@ -5,7 +5,7 @@ use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Yaml;
-use skald_config::yaml::Node;
+use skald_config::yaml::from_json;
 use skald_model::Timestamp;
 
 use super::buffer::{BufferView, ClockTime, Release};
@@ -82,43 +82,37 @@ impl<'c> Context<'c> {
     }
 }
 
-/// Deserializes a stage config. Unknown fields are ignored, as in Promtail.
+/// Deserializes a stage config. Unknown fields are left to [`find_mistakes`](super::find_mistakes).
 pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T> {
     match value {
         Yaml::Null => Ok(T::default()),
-        value => Ok(T::deserialize(&Node::from_json(&value))?),
+        value => Ok(from_json(&value)?),
     }
 }
 
-/// A weakly typed config value: accepts a YAML string, number or boolean, as Promtail does for some stages.
+/// A weakly typed config value: the text of a YAML string, number or boolean, as it was typed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct WeakString(pub(super) String);
 
 impl<'de> Deserialize<'de> for WeakString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(match Yaml::deserialize(deserializer)? {
-            Yaml::Null => String::new(),
-            Yaml::Bool(true) => "1".to_owned(),
-            Yaml::Bool(false) => "0".to_owned(),
-            Yaml::Number(number) => number.to_string(),
-            Yaml::String(text) => text,
-            Yaml::Array(_) | Yaml::Object(_) => {
-                return Err(D::Error::custom("expected a string"));
-            }
-        }))
+        from_json(&Yaml::deserialize(deserializer)?)
+            .map(Self)
+            .map_err(|_| D::Error::custom("expected a string"))
     }
 }
 
 impl WeakString {
     /// Parses the value of the setting `name`. An empty string yields the default.
-    pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &'static str) -> Result<T> {
+    pub(super) fn parse<T: DeserializeOwned + Default>(&self, name: &'static str) -> Result<T> {
         if self.0.is_empty() {
             return Ok(T::default());
         }
-        self.0.parse().map_err(|_| anyhow!("invalid value for '{name}': {:?}", self.0))
+        from_json(&self.0.as_str().into()).map_err(|_| anyhow!("invalid value for '{name}': {:?}", self.0))
     }
 
     pub(super) fn is_true(&self) -> bool {
         skald_config::flags::parse_bool(&self.0) == Some(true)
+            || from_json(&self.0.as_str().into()) == Ok(true)
     }
 }

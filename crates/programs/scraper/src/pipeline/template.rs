@@ -171,7 +171,7 @@ impl Host for SystemHost {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TemplateConfig {
+pub(super) struct TemplateConfig {
     source: String,
     template: String,
 }
@@ -181,6 +181,8 @@ pub(super) struct TemplateStage {
     source: NameId,
     template: StageTemplate,
     output: Vec<u8>,
+    /// The key, until the first failure has been logged.
+    unreported: Option<String>,
 }
 
 impl TemplateStage {
@@ -190,7 +192,12 @@ impl TemplateStage {
             bail!("template source value is required");
         }
         let template = StageTemplate::new(&config.template, names)?;
-        Ok(Self { source: names.intern(&config.source), template, output: vec![] })
+        Ok(Self {
+            source: names.intern(&config.source),
+            template,
+            output: vec![],
+            unreported: Some(config.source),
+        })
     }
 }
 
@@ -198,6 +205,10 @@ impl Stage for TemplateStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         self.output.clear();
         if self.template.execute(entry, entry.value(self.source), &mut self.output).is_err() {
+            // The error could quote the value.
+            if let Some(source) = self.unreported.take() {
+                tracing::warn!(source, "a template stage has failed, and leaves such values unchanged");
+            }
             return Flow::Next;
         }
 

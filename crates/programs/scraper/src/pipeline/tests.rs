@@ -279,3 +279,25 @@ fn rejects_invalid_stage_configs() {
         assert!(format!("{error:#}").contains(expected), "{error:#}");
     }
 }
+
+#[test]
+fn replace_never_leaves_its_match_in_the_line() {
+    let lines = ["a pin=12 b pin=3"];
+    assert_eq!(run(r"[replace: {expression: 'pin=\d+', replace: 'pin=*'}]", &lines), ["a pin=* b pin=*"]);
+    let failing = r#"[replace: {expression: 'pin=(\d+)', replace: '{{ .Value | Replace "a" "b" 1 }}'}]"#;
+    assert_eq!(run(failing, &["pin=12"]), ["pin=<template failed>"]);
+}
+
+#[test]
+fn settings_keep_their_spelling() {
+    for text in ["1.10", "007", "1e3", "0x1F", "1_000", "no", "true", "12345678901234567890123"] {
+        assert_eq!(run(&format!("[static_labels: {{a: {text}}}]"), &["x"]), [format!("x {{a={text}}}")]);
+        let stages = format!("[logfmt: {{mapping: {{a: }}}}, drop: {{Source: a, value: {text}}}]");
+        assert_eq!(run(&stages, &[&format!("a={text}"), "a=1"]), ["a=1"]);
+    }
+}
+
+#[test]
+fn drop_by_source_keeps_json_without_that_field() {
+    assert_eq!(run("[json: {expressions: {a: }}, drop: {source: a}]", &[r#"{"a":1}"#, "{}"]), ["{}"]);
+}

@@ -181,7 +181,7 @@ impl LastTimestamps {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TimestampConfig {
+pub(super) struct TimestampConfig {
     source: String,
     format: String,
     fallback_formats: Vec<String>,

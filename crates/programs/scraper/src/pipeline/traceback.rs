@@ -20,7 +20,7 @@ use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TracebackConfig {
+pub(super) struct TracebackConfig {
     max_wait_time: Option<WeakString>,
     /// Whether the line that logged a trace joins it.
     include_statement: bool,
