@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use libc::{
     SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGWINCH,
 };
+use rustix::io::Errno;
 use rustix::process::{self, Pid, Resource, Rlimit, WaitOptions, getpgid, getpgrp, getpid, getppid};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
@@ -35,6 +36,11 @@ pub(crate) enum Exit {
 impl Exit {
     pub(crate) fn from_spawn_error(error: &io::Error) -> Self {
         Self::Code(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
+    }
+
+    /// Returns how most programs end if a write fails with `error`.
+    pub(crate) fn from_write_error(error: Errno) -> Self {
+        if error == Errno::PIPE { Self::Signal(libc::SIGPIPE) } else { Self::Code(1) }
     }
 
     /// Returns the code that a shell would report.

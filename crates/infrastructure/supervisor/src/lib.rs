@@ -51,7 +51,8 @@ use shipper::Shipper;
 use standby::Standby;
 pub use stream::MAX_STREAMS;
 
-/// Runs `command`, calls `ship` in another process, and ends as the command did.
+/// Runs `command`, calls `ship` in another process, and ends as the command did. If the command has succeeded but its
+/// output could not be written, ends as a failed command.
 ///
 /// Must be called before any thread is spawned or any attribute of the process is changed. What `ship` writes to its
 /// standard error appears in the job's, until it calls [`Feed::detach`]. If the helpers cannot be started, the command
@@ -112,7 +113,15 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
 
             let exit = job.wait(&standby, &relays, || shipper.send(Message::Terminated));
             standby.forget_job();
-            relays.finish(|| job.is_terminated());
+            // The job must not succeed if its output is incomplete, and only the relay has seen why.
+            let exit = match relays.finish(|| job.is_terminated()) {
+                Some(error) if exit.code() == 0 => {
+                    let line = format!("error: failed to write the command's output: {error}\n");
+                    shipper.send(Message::Output { stream: 0, bytes: line.into() });
+                    Exit::from_write_error(error)
+                }
+                _ => exit,
+            };
             if job.is_interrupted() {
                 shipper.send(Message::Interrupted);
             }

@@ -4,8 +4,10 @@ use std::convert::Infallible;
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+
+use rustix::io::Errno;
 
 use crate::feed::{Event, Message, Queue};
 use crate::standby::Standby;
@@ -23,6 +25,8 @@ pub(crate) struct Relays {
     stop: PipeWriter,
     /// Disconnects when all have ended.
     running: Receiver<Infallible>,
+    /// The [hidden error](Stream::hidden_error) of a stream whose thread has ended.
+    hidden_error: Arc<OnceLock<Errno>>,
 }
 
 struct Relay {
@@ -40,17 +44,24 @@ impl Relays {
     ) -> io::Result<Self> {
         let (stopped, stop) = io::pipe()?;
         let (guard, running) = mpsc::sync_channel(0);
-        let mut relays = Self { streams: Vec::new(), stop, running };
+        let mut relays = Self { streams: Vec::new(), stop, running, hidden_error: Arc::default() };
 
         for (index, stream) in streams.into_iter().map(Arc::new).enumerate() {
             relays.streams.push(Arc::downgrade(&stream));
-            let relay = Relay { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] };
+            let mut relay = Relay { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] };
             let stopped = stopped.try_clone()?;
             let standby = standby.clone();
             let guard = guard.clone();
+            let hidden_error = relays.hidden_error.clone();
 
             std::thread::Builder::new().spawn(move || {
-                if relay.run(&stopped).is_err() {
+                let result = relay.run(&stopped);
+                if let Some(error) = relay.stream.hidden_error() {
+                    let _ = hidden_error.set(error);
+                }
+
+                drop(relay);
+                if result.is_err() {
                     standby.close_stream(index);
                 }
                 drop(guard);
@@ -64,20 +75,22 @@ impl Relays {
         self.streams.iter().filter_map(Weak::upgrade).filter(|stream| stream.resize()).count() > 0
     }
 
-    /// Waits until what the job wrote before its exit is in the sinks.
+    /// Waits until what the job wrote before its exit is in the sinks. Returns an error that kept some of it out, and
+    /// that the job did not get.
     ///
     /// Alone, the job would have waited for a blocked sink itself, until it `is_terminated`.
-    pub(crate) fn finish(self, is_terminated: impl Fn() -> bool) {
+    pub(crate) fn finish(self, is_terminated: impl Fn() -> bool) -> Option<Errno> {
         let _ = self.running.recv_timeout(CLOSE_DELAY);
         drop(self.stop);
         while self.running.recv_timeout(TERMINATION_DELAY) == Err(RecvTimeoutError::Timeout)
             && !is_terminated()
         {}
+        self.hidden_error.get().copied()
     }
 }
 
 impl Relay {
-    fn run(mut self, stopped: &PipeReader) -> Result<(), Closed> {
+    fn run(&mut self, stopped: &PipeReader) -> Result<(), Closed> {
         while !self.stream.wait(Some(stopped.as_fd()))? {
             self.copy()?;
         }

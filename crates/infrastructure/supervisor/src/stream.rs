@@ -5,7 +5,8 @@
 use std::io::{self, IsTerminal as _};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::{Command, Stdio};
-use std::sync::Once;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -29,7 +30,9 @@ pub(crate) struct Stream {
     is_sink_pipe: bool,
     /// For a pseudoterminal, the settings that it last had.
     settings: Option<Mutex<Termios>>,
-    write_failure: Once,
+    written_bytes: AtomicUsize,
+    /// The first error that the job would have got alone, and did not.
+    hidden_error: OnceLock<Errno>,
 }
 
 /// Says that one end of a stream has gone. Dropping the stream tells the other.
@@ -75,7 +78,8 @@ impl Stream {
             source,
             sink: sink.try_clone_to_owned()?,
             is_sink_pipe: FileType::from_raw_mode(fstat(sink)?.st_mode) == FileType::Fifo,
-            write_failure: Once::new(),
+            written_bytes: AtomicUsize::new(0),
+            hidden_error: OnceLock::new(),
         };
         stream.resize();
         Ok((stream, writer))
@@ -139,21 +143,48 @@ impl Stream {
         while !bytes.is_empty() {
             let piece = if self.is_sink_pipe { atomic_prefix(bytes) } else { bytes };
             match rustix::io::write(&self.sink, piece) {
-                Ok(length) => bytes = &bytes[length..],
+                Ok(length) => {
+                    self.written_bytes.fetch_add(length, Ordering::Relaxed);
+                    bytes = &bytes[length..];
+                }
                 Err(Errno::AGAIN | Errno::INTR) => {
                     is_writable(&self.sink);
                 }
-                Err(Errno::PIPE | Errno::CONNRESET) => return Err(Closed),
+                Err(Errno::PIPE | Errno::CONNRESET) => {
+                    if self.has_hidden_broken_pipe(bytes.len()) {
+                        let _ = self.hidden_error.set(Errno::PIPE);
+                    }
+                    return Err(Closed);
+                }
                 Err(Errno::IO) if self.settings.is_some() => return Err(Closed),
                 // A pipe cannot pass on an error such as a full disk, and closing it would kill the job.
                 Err(error) => {
-                    self.write_failure
-                        .call_once(|| crate::warn(&format!("failed to write the command's output: {error}")));
+                    if self.hidden_error.set(error).is_ok() {
+                        crate::warn(&format!("failed to write the command's output: {error}"));
+                    }
                     break;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Returns the first error that the job would have got alone, and did not.
+    pub(crate) fn hidden_error(&self) -> Option<Errno> {
+        self.hidden_error.get().copied()
+    }
+
+    /// Returns `true` if the reader has left `unwritten_bytes` behind that the job alone could not have written either.
+    ///
+    /// A job that goes on writing gets the error itself. And alone, a short output would have fitted into the pipe.
+    fn has_hidden_broken_pipe(&self, unwritten_bytes: usize) -> bool {
+        let written_bytes = self.written_bytes.load(Ordering::Relaxed);
+        let waiting_bytes = unwritten_bytes + rustix::io::ioctl_fionread(&self.source).unwrap_or(0) as usize;
+
+        let mut source = [PollFd::new(&self.source, PollFlags::empty())];
+        let _ = poll(&mut source, Some(&Timespec::default()));
+        let has_job_finished = source[0].revents().contains(PollFlags::HUP);
+        written_bytes == 0 || (has_job_finished && written_bytes + waiting_bytes > BUFFER_BYTES)
     }
 
     /// Passes keys to a program that waits for them on the pseudoterminal, as pagers do on standard error.

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
@@ -302,4 +302,36 @@ fn commands_of_one_job_are_told_apart() {
     poll_until(|| server.lines().len() == 10, || format!("{:?}", server.lines()));
     let run = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"][0];
     assert_contains(run["cause"].as_str().unwrap(), &["exited with code 0, but", "KeyError: 7"]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn job_fails_if_its_output_cannot_be_written() {
+    let (data, server) = Server::start_temp(&[]);
+    let full = || File::options().write(true).open("/dev/full").unwrap();
+    let job = |script| wrap(&server, data.path(), &[], script);
+
+    assert_eq!(job("echo a").stdout(full()).output().unwrap().status.code(), Some(1));
+    assert_eq!(job("echo b >&2").stderr(full()).output().unwrap().status.code(), Some(1));
+    assert_eq!(job("echo c; exit 3").stdout(full()).output().unwrap().status.code(), Some(3));
+
+    let has_all = || server.lines().iter().filter(|line| line.contains("exit_code")).count() == 3;
+    poll_until(has_all, || "three final reports".into());
+    let lines = server.lines().join("\n");
+    assert_contains(&lines, &["No space left on device", r#""exit_code":1"#]);
+    assert!(!lines.contains("succeeded"), "{lines}");
+
+    assert!(job("true").stdout(full()).output().unwrap().status.success());
+}
+
+#[test]
+fn job_fails_if_the_reader_leaves_more_output_behind_than_a_pipe_holds() {
+    let (data, server) = Server::start_temp(&[]);
+    let written = data.path().join("written");
+    let script = format!("seq 16000; exec >&-; touch {}", written.display());
+    let mut job = wrap(&server, data.path(), &[], &script).stdout(Stdio::piped()).spawn().unwrap();
+
+    poll_until(|| written.exists(), || "the end of the output".into());
+    drop(job.stdout.take());
+    assert_eq!(job.wait().unwrap().signal(), Some(Signal::PIPE.as_raw()));
 }

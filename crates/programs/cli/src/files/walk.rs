@@ -1,13 +1,20 @@
 //! Expands the command-line paths into the files to read.
+//!
+//! A path that the user names is read. Of the files that a directory yields, those that probably hold no logs but may hold
+//! secrets are *withheld*.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Display;
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The path that stands for standard input.
 pub(crate) const STDIN: &str = "-";
+
+/// How much of a file is searched for a private key, which may follow a chain of certificates.
+const KEY_SAMPLE_BYTES: u64 = 16 << 10;
 
 /// The result of a walk.
 #[derive(Debug, Default)]
@@ -17,6 +24,8 @@ pub(crate) struct Listing {
     /// The combined size of `files`, if all are regular files.
     pub(crate) total_bytes: Option<u64>,
     pub(crate) skipped: Vec<Problem>,
+    /// Messages that say what was withheld.
+    pub(crate) withheld: Vec<String>,
 }
 
 /// Something to tell the user about an input.
@@ -29,8 +38,7 @@ pub(crate) struct Problem {
 
 /// Lists `paths` in order, and the contents of each directory recursively and sorted by name.
 ///
-/// Each file is listed once. Symbolic links within a directory are followed last, so that a file is listed
-/// under its own name rather than as `latest.log`. Special files are read only if they are in `paths`.
+/// Each file is listed once. Symbolic links and special files are read only if they are in `paths`.
 pub(crate) fn list(paths: &[PathBuf]) -> Listing {
     let mut walker =
         Walker { listing: Listing { total_bytes: Some(0), ..Listing::default() }, ..Walker::default() };
@@ -41,7 +49,59 @@ pub(crate) fn list(paths: &[PathBuf]) -> Listing {
             walker.walk(root);
         }
     }
-    walker.listing
+    walker.finish()
+}
+
+/// Why a file that nobody named is not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Withheld {
+    Hidden,
+    /// Its target is either read under its own name, or is a file that the user has not chosen.
+    Link,
+    Credentials,
+}
+
+impl Withheld {
+    /// Returns why `path`, which was found in a directory, is withheld.
+    pub(crate) fn from_path(path: &Path) -> Option<Self> {
+        if path.file_name()?.as_encoded_bytes().starts_with(b".") {
+            Some(Self::Hidden)
+        } else if path.is_symlink() {
+            Some(Self::Link)
+        } else {
+            (path.is_file() && has_credentials(path)).then_some(Self::Credentials)
+        }
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            Self::Hidden => "hidden",
+            Self::Link => "symbolic link",
+            Self::Credentials => "private key or credentials",
+        }
+    }
+}
+
+/// Returns `true` for a file of environment variables or keys. A log that merely quotes a key is neither.
+fn has_credentials(path: &Path) -> bool {
+    if path.extension().is_some_and(|extension| extension == "env")
+        || ["credentials", "credentials.json", "kubeconfig"].iter().any(|name| path.ends_with(name))
+    {
+        return true;
+    }
+
+    // An unreadable file is reported when it is read.
+    let mut sample = Vec::new();
+    let _ = fs::File::open(path).and_then(|file| file.take(KEY_SAMPLE_BYTES).read_to_end(&mut sample));
+    let text = String::from_utf8_lossy(&sample);
+    let text = text.trim_start();
+
+    let is_pem = text.starts_with("-----BEGIN ") || text.starts_with("Bag Attributes");
+    let is_service_account =
+        || serde_json::from_str::<serde_json::Value>(text).is_ok_and(|json| json["private_key"].is_string());
+    (is_pem && text.contains("PRIVATE KEY"))
+        || text.starts_with("PuTTY-User-Key-File")
+        || is_service_account()
 }
 
 #[derive(Default)]
@@ -51,17 +111,22 @@ struct Walker {
     visited: HashSet<(u64, u64)>,
     /// The paths that remain to be visited. The next one is last.
     stack: Vec<PathBuf>,
-    /// Symbolic links, which are followed once the stack is empty.
-    links: VecDeque<PathBuf>,
+    withheld: BTreeMap<Withheld, Vec<PathBuf>>,
 }
 
 impl Walker {
     fn walk(&mut self, root: &Path) {
         self.stack.push(root.to_owned());
-        while let Some(path) = self.stack.pop().or_else(|| self.links.pop_front()) {
+        while let Some(path) = self.stack.pop() {
+            if path != root
+                && let Some(reason) = Withheld::from_path(&path)
+            {
+                self.withheld.entry(reason).or_default().push(path);
+                continue;
+            }
+
             match fs::metadata(&path) {
                 Ok(metadata) => self.visit(path, &metadata, root),
-                Err(error) if is_broken_link(&path, &error) => self.listing.skip(&path, error),
                 Err(error) => self.listing.skip_unreadable(&path, &error),
             }
         }
@@ -83,14 +148,29 @@ impl Walker {
 
     fn enter(&mut self, directory: &Path) {
         match sorted_children(directory) {
-            Ok(children) => {
-                let (linked, own): (Vec<_>, Vec<_>) =
-                    children.into_iter().partition(|path| path.is_symlink());
-                self.links.extend(linked);
-                self.stack.extend(own.into_iter().rev());
-            }
+            Ok(children) => self.stack.extend(children.into_iter().rev()),
             Err(error) => self.listing.skip_unreadable(directory, &error),
         }
+    }
+
+    /// Says in one line for each reason what was withheld, and was not read under another name.
+    fn finish(mut self) -> Listing {
+        for (reason, mut paths) in self.withheld {
+            paths.retain(|path| {
+                !path.metadata().is_ok_and(|file| self.visited.contains(&(file.dev(), file.ino())))
+            });
+            let Some(first) = paths.first() else { continue };
+
+            let others =
+                if paths.len() > 1 { format!(" and {} more", paths.len() - 1) } else { String::new() };
+            let message = format!(
+                "skipping {}{others}: {}; to read such a path, name it",
+                first.display(),
+                reason.description()
+            );
+            self.listing.withheld.push(message);
+        }
+        self.listing
     }
 }
 
@@ -116,10 +196,6 @@ impl Listing {
         let message = format!("skipping {}: {error}", path.display());
         self.skipped.push(Problem { message, is_loss: true });
     }
-}
-
-fn is_broken_link(path: &Path, error: &io::Error) -> bool {
-    path.is_symlink() && error.kind() != io::ErrorKind::PermissionDenied
 }
 
 fn sorted_children(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -151,8 +227,42 @@ mod tests {
         symlink(outside.path(), path("outside")).unwrap();
         UnixListener::bind(path("socket")).unwrap();
         let listing = list(&[dir.path().to_owned()]);
-        assert_eq!(listing.files, ["b/1", "b/2", "c", "outside"].map(path));
-        assert_eq!((listing.total_bytes, listing.skipped.len()), (Some(3), 5));
+        assert_eq!(listing.files, ["b/1", "b/2", "c"].map(path));
+        assert_eq!((listing.total_bytes, listing.skipped.len()), (Some(3), 1));
         assert!(listing.skipped.iter().all(|problem| !problem.is_loss), "{listing:?}");
+        assert!(
+            matches!(&listing.withheld[..], [links] if links.contains("dangling and 2 more")),
+            "{listing:?}"
+        );
+    }
+
+    #[test]
+    fn withholds_secrets_unless_they_are_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let key = "-----BEGIN OPENSSH PRIVATE KEY-----\n";
+        let log = format!("loaded\n{key}");
+        fs::create_dir(path(".git")).unwrap();
+        let secrets = [
+            (".env", ""),
+            (".git/config", ""),
+            ("id", key),
+            ("prod.env", ""),
+            ("sa", r#"{"private_key": "k"}"#),
+        ];
+        for (name, content) in secrets.into_iter().chain([("train.log", log.as_str())]) {
+            fs::write(path(name), content).unwrap();
+        }
+        symlink(".env", path("latest.log")).unwrap();
+
+        let listing = list(&[path("")]);
+        assert_eq!((listing.files, listing.withheld.len()), (vec![path("train.log")], 3));
+
+        let listing = list(&["", "latest.log", ".git", "id", "prod.env", "sa"].map(path));
+        assert_eq!(
+            listing.files,
+            ["train.log", "latest.log", ".git/config", "id", "prod.env", "sa"].map(path)
+        );
+        assert!(listing.withheld.is_empty(), "{listing:?}");
     }
 }

@@ -95,9 +95,7 @@ pub(super) fn parse_json(
 
 /// Returns `base` with the labels of a record, which take precedence.
 fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels> {
-    let mut pairs = text_pairs(object)?;
-    // Set the valid names last, so that `a_b` overwrites a sanitized `a.b`, as it does on the server.
-    pairs.sort_by_key(|(name, _)| is_label_name(name));
+    let pairs = text_pairs(object)?;
 
     let mut builder = LabelsBuilder::from_labels(base);
     for (name, value) in &pairs {
@@ -117,7 +115,21 @@ fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>> 
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
         _ => bail!("invalid value of {name:?}: expected a string, number or boolean"),
     });
-    pairs.collect()
+    let pairs = pairs.collect::<Result<Vec<_>>>()?;
+    check_distinct(&pairs)?;
+    Ok(pairs)
+}
+
+/// Fails if two names that differ, such as `a.b` and `a_b`, are sanitized to the same one, which would lose a value.
+pub(super) fn check_distinct(pairs: &[(String, String)]) -> Result<()> {
+    for (name, value) in pairs.iter().filter(|(name, _)| !is_label_name(name)) {
+        let stored = sanitized_name(name);
+        let mut rivals = pairs.iter().filter(|(other, other_value)| other != name && other_value != value);
+        if let Some((other, _)) = rivals.find(|(other, _)| sanitized_name(other) == stored) {
+            bail!("{name} and {other} would both be stored as {stored}; rename one of them");
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -168,6 +180,8 @@ mod tests {
         assert!(error("plain").contains("invalid JSON entry"));
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
         assert!(error(r#"{"line":"x","labels":{"":"c"}}"#).contains("invalid label name"));
+        assert!(error(r#"{"line":"x","labels":{"a.b":1,"a_b":2}}"#).contains("both be stored as a_b"));
+        assert!(error(r#"{"line":"x","metadata":{"a.b":1,"a-b":2}}"#).contains("both be stored as a_b"));
         assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
         let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err().to_string();
         assert!(error.contains("--label"), "{error}");

@@ -30,7 +30,7 @@ use skald_records::line_time::DateOrder;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
-use super::entry::{InputEntry, InputFormat};
+use super::entry::{InputEntry, InputFormat, check_distinct};
 use super::limits::{ServerLimits, is_import_forbidden};
 use super::signals::ReadMode;
 use crate::files::decode::Medium;
@@ -111,6 +111,11 @@ impl InputFlags {
             tee: false,
             exec: Vec::new(),
         }
+    }
+
+    /// Fails if two names of `--label`, or of `--metadata`, would be stored as one.
+    pub(super) fn check_names(&self) -> Result<()> {
+        check_distinct(&self.labels).and_then(|()| check_distinct(&self.metadata))
     }
 
     /// Adds the labels that no flag has set.
@@ -221,13 +226,14 @@ impl Input {
     /// Entries may still be buffered for [`Input::next`] at that time.
     ///
     /// # Errors
-    /// Fails if a path on the command line does not exist.
+    /// Fails if a path on the command line does not exist, or if two labels would get one name.
     pub(super) async fn open(
         flags: &InputFlags,
         client: &Client,
         reporter: &Reporter,
         ended: CancellationToken,
     ) -> Result<Self> {
+        flags.check_names()?;
         for path in flags.paths.iter().filter(|path| *path != Path::new(walk::STDIN)) {
             if let Err(error) = path.metadata() {
                 // `skald push python3 train.py` names a command.
@@ -251,6 +257,9 @@ impl Input {
         let mut parser = Parser::new(flags.clone(), ServerLimits::fetch(client).await, reporter.clone());
         for problem in &listing.skipped {
             parser.report(problem);
+        }
+        for message in &listing.withheld {
+            reporter.warn(message);
         }
 
         // The listing has a total size only if all inputs are regular files.

@@ -53,6 +53,10 @@ pub(crate) fn supervise(args: &Args, configure_process: fn()) {
     let words = args.input.exec.trim_prefix(&["--".into()]);
     let Some((program, arguments)) = words.split_first() else { return };
 
+    if let Err(error) = args.input.check_names() {
+        write_stderr(&format!("skald: warning: {error}"));
+    }
+
     let mut command = Command::new(program);
     command.args(arguments);
     if let Some(left @ ..MIN_THREADS_LEFT) = skald_runtime::threads::left() {

@@ -113,6 +113,9 @@ impl Folder {
         }
 
         let listing = walk::list(paths);
+        for message in &listing.withheld {
+            crate::console::write_stderr(message);
+        }
         let mut folder = Self::default();
         folder.warnings.extend(
             listing.skipped.into_iter().filter(|problem| problem.is_loss).map(|problem| problem.message),
@@ -170,7 +173,7 @@ impl Folder {
         let mut siblings = Vec::new();
         for entry in entries.flatten() {
             let path = directory.join(entry.file_name());
-            if !path.is_file() {
+            if !path.is_file() || walk::Withheld::from_path(&path).is_some() {
                 continue;
             }
 

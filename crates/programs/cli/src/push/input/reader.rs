@@ -99,7 +99,7 @@ impl Reader {
         let file = if is_stdin(path) { duplicate(io::stdin())? } else { File::open(path)? };
         let metadata = file.metadata()?;
         let copy = if is_stdin(path) && self.tee { duplicate(io::stdout()).ok() } else { None };
-        let mut input = Tee { input: file, copy, bytes_read: &self.bytes_read };
+        let mut input = Tee { input: file, copy, copy_error: None, bytes_read: &self.bytes_read };
 
         if let Err(error) = self.send_text(&mut input, Source::new(path, &metadata)) {
             self.report_loss(path, error);
@@ -107,6 +107,12 @@ impl Reader {
                 // Drain the input, so that its writer gets no broken pipe and the `--tee` copy is complete.
                 let _ = io::copy(&mut input, &mut io::sink());
             }
+        }
+
+        // A reader such as `head` may leave early, but a file must not end early in silence.
+        if let Some(error) = input.copy_error.filter(|error| error.kind() != ErrorKind::BrokenPipe) {
+            let message = format!("failed to copy standard input to standard output: {error}");
+            let _ = self.events.blocking_send(Event::Problem(Problem { message, is_loss: true }));
         }
         Ok(())
     }
@@ -157,6 +163,7 @@ fn duplicate(stream: impl AsFd) -> io::Result<File> {
 struct Tee<'a, R, W> {
     input: R,
     copy: Option<W>,
+    copy_error: Option<io::Error>,
     bytes_read: &'a AtomicU64,
 }
 
@@ -171,7 +178,10 @@ impl<R: Read, W: Write> Read for Tee<'_, R, W> {
         {
             match retry(|| copy.write(rest)) {
                 Ok(written @ 1..) => rest = &rest[written..],
-                _ => self.copy = None,
+                failed => {
+                    self.copy = None;
+                    self.copy_error = Some(failed.err().unwrap_or_else(|| ErrorKind::WriteZero.into()));
+                }
             }
         }
         Ok(length)
@@ -197,9 +207,14 @@ mod tests {
         let mut output = [0; 4];
         let mut text = Vec::new();
         let bytes_read = AtomicU64::new(0);
-        let mut tee =
-            Tee { input: &b"\r1%\xff\r2%"[..], copy: Some(&mut output[..]), bytes_read: &bytes_read };
+        let mut tee = Tee {
+            input: &b"\r1%\xff\r2%"[..],
+            copy: Some(&mut output[..]),
+            copy_error: None,
+            bytes_read: &bytes_read,
+        };
         tee.read_to_end(&mut text).unwrap();
+        assert!(tee.copy_error.is_some());
         assert_eq!((&text[..], &output), (&b"\r1%\xff\r2%"[..], b"\r1%\xff"));
     }
 }
