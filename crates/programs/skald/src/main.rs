@@ -11,6 +11,7 @@ mod backup;
 mod build_info;
 mod cli;
 mod commands;
+mod data_dir;
 mod disk;
 mod format_level;
 mod last_start;

@@ -18,12 +18,14 @@ mod otlp;
 mod peers;
 mod process;
 mod reporter;
+mod respelled;
 mod roles;
 mod routes;
 mod safeguards;
 mod standalone;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verify;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
@@ -47,7 +49,7 @@ use skald_runtime::Tasks;
 use skald_runtime::http::{Server, ServerMetrics};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::telemetry::{LogConfig, LogLevel, Telemetry};
-use skald_runtime::tls::{ClientTls, ServerTls};
+use skald_runtime::tls::ClientTls;
 use skald_server_config::target::Targets;
 use skald_server_config::{
     self as config, Config, IgnoredSetting, IgnoredSummary, LoadedConfig, UnsupportedSetting,
@@ -79,6 +81,7 @@ type Guard<'a> = &'a dyn Fn(axum::Router, SocketAddr) -> axum::Router;
 pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     let start_time = Instant::now();
     let mut signals = Signals::new().context("failed to listen for signals")?;
+    Box::pin(verify::startup(&loaded.config)).await?;
 
     let registry = Registry::new();
     let log =
@@ -127,31 +130,13 @@ async fn start_and_serve(
     }
 }
 
-/// Validates the roles, users, tenant overrides and certificates, without using stored data or the network.
-///
-/// # Errors
-/// Fails with the same errors as startup, and also on invalid tenant overrides, which startup only logs.
-pub(crate) fn verify(config: &Config) -> Result<()> {
-    let targets = Targets::parse(&config.target)?;
-    if !config.is_clustered() {
-        targets.check_standalone(&config.target)?;
-    }
+fn accepts_pushes(targets: &Targets) -> bool {
+    targets.has(Role::Distributor) || targets.has(Role::QueryFrontend)
+}
 
-    config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
-        .and_then(|overrides| overrides.verify())
-        .context("runtime_config.file")?;
-    Auth::load(&config.auth)?;
-    peers::check_protected(config)?;
-    // The key may be provisioned later: the chart's upgrade hook runs before Kubernetes generates it.
-    if config.memberlist.gossip_key_file.exists() {
-        load_tokens(config)?;
-    }
-
-    let server = &config.server;
-    ServerTls::load(config::HTTP_TLS, &server.http_tls_config, &server.tls_policy())?;
-    ServerTls::load(config::GRPC_TLS, &server.grpc_tls_config, &server.tls_policy())?;
-    ClientTls::load(config::CLIENT_TLS, &config.ingester_client.grpc_client_config)?;
-    Ok(())
+/// Returns `true` if other processes call this one, over gRPC.
+fn has_peers(config: &Config, targets: &Targets) -> bool {
+    !targets.is_all() || config.is_clustered()
 }
 
 /// Starts a server without logging, calls `work` with its HTTP address, stops the server, and returns the result of `work`.
@@ -271,9 +256,8 @@ impl Node {
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
 
         let mut http = listeners::bind_http(server, &tasks).await?;
-        let accepts_pushes = targets.has(Role::Distributor) || targets.has(Role::QueryFrontend);
-        let otlp = if accepts_pushes { otlp::bind(server).await? } else { None };
-        let has_peers = guard.is_none() && (!targets.is_all() || config.is_clustered());
+        let otlp = if accepts_pushes(&targets) { otlp::bind(server).await? } else { None };
+        let has_peers = guard.is_none() && has_peers(config, &targets);
         let grpc = if has_peers { Some(listeners::bind_grpc(server, &tasks).await?) } else { None };
 
         let metrics = ServerMetrics::new(registry)?;
@@ -356,7 +340,8 @@ impl Node {
     fn prepare_to_serve(&self, config: &Config, context: &NodeContext, roles: &Roles) -> Result<()> {
         let ingester = roles.handles.ingester.as_ref();
         // The record is stored in the WAL directory, which the started ingester has locked.
-        if ingester.is_some() {
+        if let Some(ingester) = ingester {
+            respelled::check_replayed(config, ingester)?;
             LastStart::record(config, self.address)?;
         }
         let process = safeguards::start(config, context, ingester);
@@ -405,8 +390,6 @@ impl Node {
     }
 
     fn load_network_options(&self, config: &Config) -> Result<NetworkOptions> {
-        peers::check_protected(config)?;
-
         let client_tls = ClientTls::load(config::CLIENT_TLS, &config.ingester_client.grpc_client_config)?;
         if let Some(tls) = &client_tls {
             tls.watch(&self.tasks, config.server.tls_reload_period);

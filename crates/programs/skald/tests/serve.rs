@@ -336,3 +336,77 @@ fn rejects_a_member_name_that_gossip_cannot_carry() {
     let error = expect_failure(&["serve", "--verify-config", "--set=memberlist.node_name=rack1,slot2"]);
     assert!(error.contains("memberlist.node_name") && error.contains("comma"), "{error}");
 }
+
+#[test]
+fn config_check_refuses_what_a_start_refuses() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).display().to_string()
+    };
+    let users = write("users.yaml", "{}");
+    let junk = write("junk", "- junk");
+    let data = dir.path().join("data");
+
+    for (settings, expected) in [
+        (format!("auth: {{file: {junk}}}"), "auth.file"),
+        (format!("auth: {{file: {users}}}\nmemberlist: {{join_members: [127.0.0.1]}}"), "gossip_key_file"),
+        (format!("memberlist: {{gossip_key_file: {junk}.missing}}"), "gossip_key_file"),
+        (format!("server: {{http_tls_config: {{cert_file: {junk}, key_file: {junk}}}}}"), "http_tls_config"),
+        (format!("runtime_config: {{file: {junk}}}"), "runtime_config.file"),
+        (format!("runtime_config: {{known_failures_file: {junk}.missing}}"), "junk.missing"),
+        (format!("ingester: {{wal: {{dir: {junk}/wal}}}}"), "not a directory"),
+        (format!("ruler: {{kubernetes: {{enabled: true, kubeconfig: {junk}}}}}"), "ruler.kubernetes"),
+        ("ruler: {kubernetes: {enabled: true, tenant: a/b}}".to_owned(), "ruler.kubernetes.tenant"),
+        ("server: {grpc_listen_address: '127.0.0.1:9095'}".to_owned(), "without a port"),
+        ("tracing: {endpoint: 'not a url'}".to_owned(), "endpoint"),
+        ("target: querier".to_owned(), "querier"),
+    ] {
+        let file = write("skald.yaml", &settings);
+        let serve =
+            ["serve", "--listen=127.0.0.1:0", "--data", data.to_str().unwrap(), "--config.file", &file];
+        let error = expect_failure(&["config", "check", &file]);
+        assert!(error.contains(expected), "{settings}: {error}");
+        assert_eq!(expect_failure(&["serve", "--verify-config", "--config.file", &file]), error);
+        assert_eq!(expect_failure(&serve), error);
+    }
+
+    let overrides = write("overrides.yaml", "overrides:\n  a:\n    max_line_size: big\n");
+    let file = write("skald.yaml", &format!("runtime_config: {{file: '{overrides},{users}'}}"));
+    let error = expect_failure(&["config", "check", &file]);
+    assert!(error.contains("overrides.yaml: line 3"), "{error}");
+}
+
+#[test]
+fn refuses_to_hide_lines_that_are_stored_under_a_former_spelling() {
+    for (settings, is_flushed) in [
+        ("common: {storage: {prefix: VALUE}}", true),
+        ("no_auth_tenant: VALUE", true),
+        ("no_auth_tenant: VALUE", false),
+    ] {
+        for (former, typed) in [("2024.1", "2024.10"), ("logs", "logs$UNSET")] {
+            let dir = tempfile::tempdir().unwrap();
+            let data = dir.path().join("data");
+            let file = dir.path().join("skald.yaml");
+            let flags = ["--config.expand-env", "--config.file", file.to_str().unwrap()];
+
+            std::fs::write(&file, settings.replace("VALUE", former)).unwrap();
+            let server = Server::start(&data, &flags);
+            server.push(&[(now(), "kept")]);
+            if is_flushed {
+                server.flush();
+            }
+            server.kill();
+
+            std::fs::write(&file, settings.replace("VALUE", typed)).unwrap();
+            let serve = ["serve", "--listen=127.0.0.1:0", "--data", data.to_str().unwrap()];
+            let error = expect_failure(&[&serve[..], &flags].concat());
+            // A dollar is invalid in a tenant's name.
+            let names_both = error.contains(typed) && error.contains("0.4 read it as");
+            assert!(names_both || error.contains("unsupported character"), "{settings}: {error}");
+
+            std::fs::write(&file, settings.replace("VALUE", former)).unwrap();
+            assert_eq!(Server::start(&data, &flags).lines(), ["kept"]);
+        }
+    }
+}

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Subcommand;
-use skald_server_config::{self as config, Config, IgnoredSummary, LoadedConfig, Sources};
+use skald_server_config::{Config, IgnoredSummary, LoadedConfig, Sources};
 
+use super::build_runtime;
 use super::config_args::{ArgExt as _, ConfigArgs};
+use crate::node;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Validate a configuration file.
+    /// Validate a configuration file and the files that it names, as the server does at its start.
     Check {
         /// The configuration file.
         file: PathBuf,
@@ -39,19 +41,18 @@ pub(crate) fn run(command: ConfigCommand) -> Result<()> {
 fn check(file: PathBuf, expand_env: bool) -> Result<()> {
     let environment = skald_runtime::environment();
     let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-    let loaded = Config::load(&sources)?;
+    verify(&Config::load(&sources)?)
+}
 
-    // The configuration may be that of another machine.
-    let runtime = config::RuntimeConfig { file: String::new(), ..loaded.config.runtime_config.clone() };
-    if std::path::Path::new(&runtime.known_failures_file).exists() {
-        config::Overrides::load(loaded.config.limits_config.clone(), &runtime, &prometheus::Registry::new())?;
-    }
-    outln!("{}", validation_report(&loaded));
+/// Prints the report if the server would start with this configuration.
+pub(super) fn verify(loaded: &LoadedConfig) -> Result<()> {
+    build_runtime()?.block_on(Box::pin(node::verify::all(&loaded.config)))?;
+    outln!("{}", validation_report(loaded));
     Ok(())
 }
 
 /// Formats the report for a valid configuration, which lists the keys that have no effect.
-pub(super) fn validation_report(loaded: &LoadedConfig) -> String {
+fn validation_report(loaded: &LoadedConfig) -> String {
     let suffix = if loaded.warnings.is_empty() { "" } else { ", but has warnings" };
     let mut lines = vec![format!("the configuration is valid{suffix}")];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));

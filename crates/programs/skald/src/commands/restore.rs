@@ -36,6 +36,9 @@ pub(crate) struct RestoreArgs {
 /// Copies a backup, or any other store, into the configured store.
 pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
     let config = args.config.load()?.config;
+    if let Some(warning) = crate::data_dir::DataDir::new(&config).protect() {
+        skald_cli::write_stderr(&format!("warning: {warning}"));
+    }
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
 
     // These futures are boxed because they are large.

@@ -5,8 +5,9 @@ use clap::Args;
 use skald_server_config::target;
 
 use super::build_runtime;
-use super::config::validation_report;
+use super::config::verify;
 use super::config_args::{ArgExt as _, ConfigArgs};
+use crate::data_dir::DataDir;
 use crate::node;
 
 #[derive(Debug, Args)]
@@ -33,11 +34,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<()> {
         return Ok(());
     }
 
-    let loaded = args.config.load()?;
+    let mut loaded = args.config.load()?;
     if args.verify_config {
-        node::verify(&loaded.config)?;
-        outln!("{}", validation_report(&loaded));
-        return Ok(());
+        return verify(&loaded);
     }
     if args.print_config {
         #[expect(clippy::print_stderr, reason = "requested by --print-config-stderr")]
@@ -46,6 +45,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<()> {
         }
     }
 
+    loaded.warnings.extend(DataDir::new(&loaded.config).protect());
     skald_runtime::fd_limit::raise_limit();
     let runtime = build_runtime()?;
     let result = runtime.block_on(node::run(loaded));

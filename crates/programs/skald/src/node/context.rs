@@ -21,6 +21,7 @@ use skald_server_config::Config;
 use skald_server_config::target::Targets;
 use skald_storage::announcements::Announcements;
 use skald_storage::cache::CacheMetrics;
+use skald_storage::purpose::{self, Purpose};
 use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, MeteredStore, StoreConfig};
 use skald_storage::table::{self, Catalog, CatalogConfig};
@@ -52,6 +53,8 @@ pub(super) struct NodeContext {
     pub(super) delete_lists: Arc<DeleteLists>,
     /// Accepts, lists and cancels delete requests.
     pub(super) deletes: Arc<skald_removal::Service>,
+    /// Whether retention applies to this store.
+    pub(super) expires_entries: bool,
     /// Keeps retention from deleting entries after the clock has jumped ahead.
     pub(super) clock_guard: Arc<ClockGuard>,
     /// The tables that receive expired entries, if this is a compactor and an archive is configured.
@@ -95,9 +98,6 @@ impl NodeContext {
     ) -> Result<Self> {
         let Host { clock, store, registry, tasks } = host;
         let targets = Targets::parse(&config.target)?;
-        if !config.is_clustered() {
-            targets.check_standalone(&config.target)?;
-        }
 
         let caches = CacheMetrics::new(&registry)?;
         let store = match store {
@@ -150,7 +150,8 @@ impl NodeContext {
             &registry,
         )?;
 
-        let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
+        let expires_entries = Box::pin(applies_retention(config, &catalog)).await?;
+        let max_jump = if expires_entries { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
 
         let audit = if config.audit.enabled {
@@ -164,6 +165,7 @@ impl NodeContext {
             store,
             audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
+            expires_entries,
             clock_guard: Arc::new(clock_guard),
             archive,
             clock,
@@ -238,7 +240,8 @@ fn data_directory(config: &Config) -> PathBuf {
 /// Waits for the object store.
 async fn open_store(config: &Config, process: &ProcessStatus, registry: &Registry) -> Result<MeteredStore> {
     let hedging = config.storage_config.hedging;
-    let store_config = StoreConfig { hedging, ..config.common.storage.store_config() };
+    let conceals_errors = config.is_multi_tenant();
+    let store_config = StoreConfig { hedging, conceals_errors, ..config.common.storage.store_config() };
 
     process.set_waiting_for(Some("the object store".into()));
     let throttle = LogThrottle::default();
@@ -246,7 +249,10 @@ async fn open_store(config: &Config, process: &ProcessStatus, registry: &Registr
         if let Some(attempts) = throttle.record() {
             tracing::warn!(%error, attempts, "waiting for the object store; not ready until it is available");
         }
-        process.set_waiting_for(Some(format!("the object store: {error}")));
+        // `/ready` shows this to every client.
+        if !conceals_errors {
+            process.set_waiting_for(Some(format!("the object store: {error}")));
+        }
     });
     let store = opening.await?;
     process.set_waiting_for(None);
@@ -287,6 +293,7 @@ async fn prepare_store(
     let formats = format_level::Recorded::load(catalog.store()).await?;
     formats.check(format_level::RELEASE)?;
 
+    Box::pin(super::respelled::check_stores(config)).await?;
     // Wait until the store has received the tables of a formerly standalone member, if there is one.
     Box::pin(bootstrap::run(config, catalog, process)).await?;
     // Refuse to start if a changed storage setting would hide existing data.
@@ -306,6 +313,20 @@ async fn prepare_store(
     Ok(())
 }
 
+/// Returns `true` if retention is enabled and the store is no archive, whose entries have all expired.
+async fn applies_retention(config: &Config, catalog: &Catalog) -> Result<bool> {
+    let is_enabled = config.compactor.removal.retention_enabled;
+    let is_archive = Purpose::settle(catalog).await? == Purpose::Archive;
+    if is_enabled && is_archive {
+        tracing::warn!(
+            location = config.common.storage.location(),
+            "ignoring retention, because this store is an archive; if it is not, write the word live into its {}",
+            purpose::PATH
+        );
+    }
+    Ok(is_enabled && !is_archive)
+}
+
 async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<Catalog>>> {
     if !targets.has(Role::Compactor) {
         return Ok(None);
@@ -314,6 +335,7 @@ async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<C
 
     tracing::info!(location = storage.location(), "archiving expired entries");
     let archive = stores::open(config, storage, Access::Write).await.context("compactor.archive")?;
+    Purpose::record_archive(&archive).await.context("compactor.archive")?;
     Ok(Some(Arc::new(archive)))
 }
 

@@ -27,6 +27,8 @@ use skald_storage::notice::DeletedTenant;
 
 use super::context::NodeContext;
 
+pub(super) use ruler::verify_kubernetes_rules;
+
 /// The roles that run in this process.
 #[derive(Default)]
 pub(super) struct Roles {
@@ -83,11 +85,11 @@ impl Roles {
         let Config {
             // Used by the process, the HTTP API or `NodeContext`.
             target: _,
-            auth_enabled,
+            auth_enabled: _,
             lbac: _,
             storage_config: _,
             chunk_store_config: _,
-            auth,
+            auth: _,
             audit: _,
             server,
             common,
@@ -110,8 +112,7 @@ impl Roles {
             ruler_storage,
         } = config;
 
-        let is_multi_tenant = *auth_enabled || auth.is_enabled();
-        let only_tenant = if is_multi_tenant { None } else { Some(no_auth_tenant.clone()) };
+        let only_tenant = if config.is_multi_tenant() { None } else { Some(no_auth_tenant.clone()) };
         let audience = ruler::Audience {
             no_auth_tenant,
             only_tenant,
@@ -128,10 +129,7 @@ impl Roles {
         starter.add(Role::Compactor, compactor::create(compactor, storage, table, ingester, context)).await?;
         starter.add(Role::Distributor, distributor::create(distributor, context)).await?;
         starter
-            .add(
-                Role::QueryFrontend,
-                query_frontend::create(frontend, querier, query_range, compactor, zone, context),
-            )
+            .add(Role::QueryFrontend, query_frontend::create(frontend, querier, query_range, zone, context))
             .await?;
         starter.add(Role::Ruler, ruler::create(ruler, ruler_storage, distributor, audience, context)).await?;
         Ok(starter.roles)

@@ -161,14 +161,31 @@ fn open_kubernetes_rules(
         return Ok(None);
     }
 
-    let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
-    let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
-
+    let tenant = kubernetes_tenant(config, no_auth_tenant)?;
     let has_kubeconfig = !config.kubeconfig.is_empty();
     let kubeconfig = has_kubeconfig.then_some(config.kubeconfig.as_path());
     let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
     let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), &config.rule_selector, tenant);
     Ok(Some(Arc::new(watcher)))
+}
+
+/// Checks `ruler.kubernetes`, except for the configuration that a pod gets from its cluster.
+pub(in crate::node) fn verify_kubernetes_rules(
+    config: &KubernetesConfig,
+    no_auth_tenant: &str,
+) -> Result<()> {
+    if config.enabled {
+        kubernetes_tenant(config, no_auth_tenant)?;
+        if !config.kubeconfig.is_empty() {
+            skald_kubernetes::connect(Some(&config.kubeconfig)).context("ruler.kubernetes")?;
+        }
+    }
+    Ok(())
+}
+
+fn kubernetes_tenant(config: &KubernetesConfig, no_auth_tenant: &str) -> Result<TenantId> {
+    let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
+    TenantId::new(tenant).context("ruler.kubernetes.tenant")
 }
 
 /// Opens the rule store. A dedicated bucket exports no metrics, because their names would collide with those
@@ -190,8 +207,9 @@ async fn open_rule_store(
 
     match storage.bucket() {
         Some(bucket) => {
-            let store =
-                store::open(&bucket.store_config(), &Registry::new()).await.context("ruler_storage")?;
+            let config =
+                store::StoreConfig { conceals_errors: only_tenant.is_none(), ..bucket.store_config() };
+            let store = store::open(&config, &Registry::new()).await.context("ruler_storage")?;
             tracing::info!(location = bucket.location(), "opened rule storage");
             Ok(Arc::new(BucketRuleStore::new(store)))
         }
