@@ -511,3 +511,29 @@ tests:
     exp_samples:
     - {labels: '{alertname="SkaldPushesFail", namespace="a"}', value: 1}
     - {labels: '{alertname="SkaldMemoryRejections", namespace="b"}', value: 1}
+- name: a finding that lasts raises its alert
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{fault="ingesters_missing"}', values: "1x30"}
+  - {series: 'skald_health_finding{fault="entries_lost"}', values: "1x30"}
+  - {series: 'skald_health_finding{fault="rules_not_loaded"}', values: "1x30"}
+  - {series: 'skald_health_finding{fault="remote_write_failing"}', values: "1x30"}
+  - {series: 'skald_health_finding{fault="pushes_unauthorized"}', values: "1x30"}
+  promql_expr_test:
+  - eval_time: 30m
+    expr: count by (alertname) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldIngestersMissing"}', value: 1}
+    - {labels: '{alertname="SkaldEntriesLost"}', value: 1}
+    - {labels: '{alertname="SkaldRulesNotLoaded"}', value: 1}
+    - {labels: '{alertname="SkaldRemoteWriteFailing"}', value: 1}
+    - {labels: '{alertname="SkaldPushesUnauthorized"}', value: 1}
+- name: a slow restart, an overlapping start and a stray push raise no alert
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{fault="ingesters_missing"}', values: "1x5 stale"}
+  - {series: 'skald_health_finding{fault="entries_lost"}', values: "1 stale"}
+  - {series: 'skald_health_finding{fault="pushes_unauthorized"}', values: "1 1 stale"}
+  promql_expr_test:
+  - eval_time: 30m
+    expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
