@@ -16,7 +16,6 @@ use skald_model::{Limits, Retention};
 use skald_regex::{Mode, Regex};
 
 use super::keys::is_true;
-use super::precedence::merge;
 
 /// Durations, which `Limits` stores in nanoseconds.
 const DURATIONS: [&str; 9] = [
@@ -120,6 +119,18 @@ impl<'de> Deserialize<'de> for LimitsSection {
         let explicit = Map::<String, Value>::deserialize(deserializer)?;
         let limits = from_config_map(explicit.clone()).map_err(serde::de::Error::custom)?;
         Ok(Self { limits: Arc::new(limits), explicit, audit_retention: Duration::ZERO })
+    }
+}
+
+/// Recursively merges `changes` into `value`.
+fn merge(value: &mut Value, changes: &Value) {
+    match (value, changes) {
+        (Value::Object(map), Value::Object(changes)) => {
+            for (key, change) in changes {
+                merge(map.entry(key.clone()).or_insert(Value::Null), change);
+            }
+        }
+        (value, change) => *value = change.clone(),
     }
 }
 

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Error, Result, anyhow, bail};
+use figment::Figment;
+use figment::providers::Serialized;
 use serde_json::{Map, Value};
 use skald_config::yaml;
 use skald_runtime::format_error_chain;
@@ -10,7 +12,6 @@ use skald_runtime::format_error_chain;
 use super::file::{ConfigFile, Reading};
 use super::layer::{Layer, PREFIX_POINTER};
 use super::memory::{self, MemoryLimit};
-use super::precedence::{merge, slot};
 use super::{Config, LoadedConfig, Sources, Storage, adjust, loki_file, to_tree, warnings};
 use crate::target;
 
@@ -122,20 +123,19 @@ impl Layers {
         })
     }
 
-    fn merge(&self, sources: &Sources, mut tree: Value) -> Result<LoadedConfig> {
+    fn merge(&self, sources: &Sources, mut defaults: Value) -> Result<LoadedConfig> {
         // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
-        tree["limits_config"] = Value::Object(Map::new());
-        for layer in self.iter() {
-            merge(&mut tree, &layer.tree);
-        }
-        let mut config = self.extract(&tree)?;
+        defaults["limits_config"] = Value::Object(Map::new());
+        let layers = self.iter().map(|layer| Serialized::defaults(&layer.tree));
+        let figment = layers.fold(Figment::from(Serialized::defaults(defaults)), Figment::merge);
+        let mut config = self.extract(&figment)?;
 
         let memory_limit = match config.common.memory_limit {
             0 => sources.cgroup_limit.map(MemoryLimit::Detected),
             bytes => Some(MemoryLimit::Configured(bytes)),
         };
         if let Some(limit) = memory_limit {
-            config = self.scale_budgets(tree, &config, limit)?;
+            config = self.scale_budgets(figment, &config, limit)?;
         }
 
         if self.shares_loki_store() {
@@ -159,17 +159,16 @@ impl Layers {
     }
 
     /// Scales the memory budgets that no layer sets to `limit`, and merges them as a last layer.
-    fn scale_budgets(&self, mut tree: Value, config: &Config, limit: MemoryLimit) -> Result<Config> {
+    fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config> {
         let roles = target::roles(&config.target);
         let budgets = memory::derive_budgets(limit, &roles, &to_tree(config), |key| self.sets(key));
-        for (key, budget) in budgets {
-            *slot(&mut tree, key) = budget;
-        }
-        self.extract(&tree)
+        self.extract(&budgets.into_iter().fold(figment, Figment::merge))
     }
 
-    /// Converts the merged `tree`. An error names the key and its source.
-    fn extract(&self, tree: &Value) -> Result<Config> {
+    /// Converts the merged layers, in which the type of each setting decides how a scalar is read. An error names the key
+    /// and its source.
+    fn extract(&self, figment: &Figment) -> Result<Config> {
+        let tree: &Value = &figment.extract()?;
         yaml::from_json(tree).map_err(|error| {
             let mut sources: Vec<_> = self.iter().filter_map(|layer| layer.describe(&error.path)).collect();
             // A section may have keys from several layers, whereas the last layer decides any other value.

@@ -46,18 +46,6 @@ pub(crate) fn slot<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
     })
 }
 
-/// Recursively merges `changes` into `value`. Lists are replaced.
-pub(crate) fn merge(value: &mut Value, changes: &Value) {
-    match (value, changes) {
-        (Value::Object(map), Value::Object(changes)) => {
-            for (key, change) in changes {
-                merge(map.entry(key.clone()).or_insert(Value::Null), change);
-            }
-        }
-        (value, change) => *value = change.clone(),
-    }
-}
-
 /// Returns the value of the dotted `key`, which is null if it is missing.
 pub(crate) fn get<'a>(tree: &'a Value, key: &str) -> &'a Value {
     key.split('.').fold(tree, |section, name| &section[name])

@@ -59,8 +59,11 @@ struct StageText<'a> {
 fn flatten<'a>(stages: &'a [Yaml], flat: &mut Vec<StageText<'a>>) {
     for (name, config) in stages.iter().filter_map(Yaml::as_object).flatten() {
         let stage = StageText { name, config };
-        let nested =
-            if name == "pipeline" { Some(config) } else { stage.get("stages").filter(|_| name == "match") };
+        let nested = match stage.name {
+            "pipeline" => Some(config),
+            "match" => stage.get("stages"),
+            _ => None,
+        };
         flat.push(stage);
         flatten(nested.and_then(Yaml::as_array).map_or(&[], Vec::as_slice), flat);
     }

@@ -48,7 +48,7 @@ pub(super) fn check_replayed(config: &Config, ingester: &Ingester) -> Result<()>
 }
 
 fn former_reading(config: &Config) -> Option<&Config> {
-    config.common.former.as_deref().filter(|_| !config.common.abandon_previous_storage)
+    if config.common.abandon_previous_storage { None } else { config.common.former.as_deref() }
 }
 
 /// Returns the former name of the only tenant, if it differs.

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use prometheus::Registry;
 use skald_auth::Auth;
 use skald_cluster::Role;
@@ -44,7 +44,9 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
     if targets.has(Role::Ingester) && config.ingester.wal.enabled {
         check_directory(&config.ingester.wal.dir).context("ingester.wal.dir")?;
     }
-    if let Some(archive) = config.compactor.archive().filter(|_| targets.has(Role::Compactor)) {
+    if targets.has(Role::Compactor)
+        && let Some(archive) = config.compactor.archive()
+    {
         check_store(archive).await.context("compactor.archive")?;
     }
     if targets.has(Role::Ruler) {
@@ -96,11 +98,7 @@ async fn check_store(storage: &Storage) -> Result<()> {
 fn check_directory(directory: &Path) -> Result<()> {
     let existing = directory.ancestors().find(|ancestor| ancestor.exists());
     if let Some(file) = existing.filter(|existing| !existing.is_dir()) {
-        anyhow::bail!(
-            "cannot use the directory {}: {} is not a directory",
-            directory.display(),
-            file.display()
-        );
+        bail!("cannot use the directory {}: {} is not a directory", directory.display(), file.display());
     }
     Ok(())
 }
