@@ -7,9 +7,13 @@
 //!
 //! In a bucket, a process that is alone *rests*: it refreshes its heartbeat only after an [announcement](crate::announcements).
 //!
-//! An ingester's heartbeat contains the Unix second from which its entries may be unflushed. If it stops with such
-//! entries, it leaves that second in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus
-//! tell what was lost. A standalone one records that as a [lost period](crate::registry).
+//! An ingester's heartbeat says which of its entries may be unflushed. If it stops with such entries, it leaves the same
+//! text as a *note* in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus tell what was
+//! lost. A standalone one records that as a [lost period](crate::registry).
+
+mod heartbeat;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,15 +21,15 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
+use object_store::{ObjectMeta, ObjectStore, Result};
 use serde::{Deserialize, Serialize};
-use skald_model::TimeRange;
-use skald_model::time::{SECOND, TimestampExt as _};
-use tokio::time::Instant;
+use skald_model::time::SECOND;
+use skald_model::{TimeRange, Timestamp};
 
+pub use self::heartbeat::{Heartbeat, Unflushed};
 use crate::announcements::announce;
 use crate::layout::Content;
-use crate::registry::{MIN_FLOOR_AGE, Registry};
+use crate::registry::Registry;
 use crate::store::{delete_if_exists, read_if_exists};
 
 /// The identity of a process that is not part of a cluster.
@@ -37,22 +41,19 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A process that is awake refreshes its heartbeat within this time.
 pub const EXPIRY: Duration = Duration::from_secs(75);
 
-/// The heartbeat of one process.
+/// The heartbeat of one process, and what that process knows of the others with its identity.
 #[derive(Debug)]
 pub struct Presence {
     store: Arc<dyn ObjectStore>,
-    identity: String,
-    incarnation: String,
-    directory: Path,
-    path: Path,
-    unflushed_since: Option<i64>,
+    process: Process,
+    heartbeat: Arc<Heartbeat>,
     /// Earlier incarnations whose heartbeats are still to be deleted.
     predecessors: Vec<String>,
     /// All earlier incarnations on this volume.
     lineage: Vec<String>,
     /// `None` until [`Self::claim_identity`].
     silent: Option<Vec<ObjectMeta>>,
-    last_refresh: Option<Instant>,
+    has_announced: bool,
     max_rest: Duration,
 }
 
@@ -70,10 +71,19 @@ pub struct Process {
 pub struct LostWal {
     /// Its identity, unless this process has taken that over. Another may yet return with its WAL.
     pub other_identity: Option<String>,
-    /// The Unix second from which the entries that it received may be unflushed, if it is known.
-    pub unflushed_since: Option<i64>,
-    /// The Unix second by which it had stopped.
-    pub stopped_by: i64,
+    /// Which of its entries may be unflushed.
+    pub unflushed: Unflushed,
+    /// The heartbeat or the note that says so.
+    evidence: Path,
+}
+
+impl LostWal {
+    /// Returns the timestamps of the entries that may be lost, if the loss was noticed at `noticed_at`.
+    ///
+    /// The time of the last heartbeat is no bound, because a process accepts pushes while the store is down.
+    pub fn period(&self, noticed_at: Timestamp) -> TimeRange {
+        TimeRange::new(self.unflushed.floor.unwrap_or(0), noticed_at.saturating_add(SECOND))
+    }
 }
 
 impl Presence {
@@ -88,18 +98,15 @@ impl Presence {
         incarnation: &str,
         predecessors: Vec<String>,
     ) -> Self {
-        let directory = Path::from(DIRECTORY).join(identity);
+        let process = Process { identity: identity.to_owned(), incarnation: incarnation.to_owned() };
         Self {
+            heartbeat: Arc::new(Heartbeat::new(store.clone(), &process)),
             store,
-            identity: identity.to_owned(),
-            incarnation: incarnation.to_owned(),
-            unflushed_since: None,
-            path: directory.clone().join(format!("{incarnation}{SUFFIX}")),
-            directory,
+            process,
             lineage: predecessors.clone(),
             predecessors,
             silent: None,
-            last_refresh: None,
+            has_announced: false,
             max_rest: Duration::ZERO,
         }
     }
@@ -112,17 +119,25 @@ impl Presence {
 
     /// Returns the process that the heartbeat stands for.
     pub fn process(&self) -> Process {
-        Process { identity: self.identity.clone(), incarnation: self.incarnation.clone() }
+        self.process.clone()
     }
 
-    /// Starts to tell running processes from stopped ones. The heartbeats that exist now are *silent* until they
-    /// change, and [`Self::poll`] omits them. From now on, this process refreshes its own whenever it sees another.
+    /// Returns the heartbeat, which can be changed while a poll is under way.
+    pub fn heartbeat(&self) -> &Arc<Heartbeat> {
+        &self.heartbeat
+    }
+
+    /// Starts to tell running processes from stopped ones, and returns the [notes](Self::notes). The heartbeats that exist
+    /// now are *silent* until they change, and [`Self::poll`] omits them. From now on, this process refreshes its own
+    /// whenever it sees another.
     ///
     /// # Errors
     /// Fails if the store fails.
-    pub async fn claim_identity(&mut self) -> Result<()> {
-        self.silent = Some(self.list().await?);
-        Ok(())
+    pub async fn claim_identity(&mut self) -> Result<Vec<LostWal>> {
+        let (mut heartbeats, notes) = futures::try_join!(self.list(), self.notes())?;
+        heartbeats.retain(|object| object.location != *self.heartbeat.path());
+        self.silent = Some(heartbeats);
+        Ok(notes)
     }
 
     /// Returns `true` if a heartbeat is still silent.
@@ -130,91 +145,81 @@ impl Presence {
         self.silent.as_ref().is_some_and(|silent| !silent.is_empty())
     }
 
-    /// Returns what the notes of other WALs say, and deletes those of this identity or this WAL.
+    /// Returns what the silent heartbeats of other WALs say. Their processes have stopped, unless they have yet to poll.
     ///
     /// # Errors
     /// Fails if the store fails.
-    pub async fn take_notes(&self) -> Result<Vec<LostWal>> {
-        let notes: Vec<_> = self.store.list(Some(&Path::from(UNFLUSHED_DIRECTORY))).try_collect().await?;
-        let mut lost = Vec::new();
-        let mut obsolete = Vec::new();
-
-        for note in notes {
-            let Some(Process { identity, incarnation }) = parse_process(&note.location) else { continue };
-            let other_identity = (identity != self.identity).then_some(identity);
-            // A predecessor had another identity if it was standalone and this process is not.
-            let is_replayed = self.lineage.contains(&incarnation);
-            if is_replayed || other_identity.is_none() {
-                obsolete.push(note.clone());
-            }
-            if !is_replayed {
-                let unflushed_since = self.read_second(&note).await?;
-                lost.push(LostWal {
-                    other_identity,
-                    unflushed_since,
-                    stopped_by: note.last_modified.timestamp(),
-                });
-            }
-        }
-
-        self.record(&lost).await?;
-        self.discard(&obsolete).await;
-        Ok(lost)
+    pub async fn silent_wals(&self) -> Result<Vec<LostWal>> {
+        self.read_other_wals(self.silent.as_deref().unwrap_or_default()).await
     }
 
-    /// Deletes the silent heartbeats, and returns what they say. Call it once a running process has had time to poll.
-    /// `now` is in Unix seconds.
+    /// Returns what the notes of other WALs say.
     ///
     /// # Errors
-    /// Fails if the store fails, in which case the call can be repeated.
-    pub async fn take_silent(&mut self, now: i64) -> Result<Vec<LostWal>> {
-        let mut lost = Vec::new();
-        for heartbeat in self.silent.iter().flatten() {
-            lost.push(LostWal {
-                other_identity: None,
-                unflushed_since: self.read_second(heartbeat).await?,
-                stopped_by: (heartbeat.last_modified.timestamp() + (EXPIRY + self.max_rest).as_secs() as i64)
-                    .min(now),
-            });
-        }
-
-        self.record(&lost).await?;
-        let silent = self.silent.replace(Vec::new()).unwrap_or_default();
-        self.discard(&silent).await;
-        Ok(lost)
+    /// Fails if the store fails.
+    pub async fn notes(&self) -> Result<Vec<LostWal>> {
+        self.read_other_wals(&self.list_notes().await?).await
     }
 
-    /// Records the periods of the standalone processes that this one has replaced. In a cluster, the other replicas may
-    /// have the entries. Call it before the evidence is deleted.
-    async fn record(&self, lost_wals: &[LostWal]) -> Result<()> {
-        let is_replaced =
-            |lost: &&LostWal| self.identity == STANDALONE_IDENTITY && lost.other_identity.is_none();
-        for lost in lost_wals.iter().filter(is_replaced) {
-            // Entries can be older than their push. This is the floor that an ingester of a cluster would have had.
-            let start = lost.unflushed_since.unwrap_or(0).saturating_mul(SECOND).minus(MIN_FLOOR_AGE).max(0);
-            let end = (lost.stopped_by + 1).saturating_mul(SECOND);
-            Registry::new(self.store.clone()).record_period(TimeRange::new(start, end)).await?;
-            announce(&self.store).await?;
+    /// Deletes the notes of this WAL. Call it once the heartbeat is written, which then stands for their entries.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn discard_own_notes(&self) -> Result<()> {
+        for note in self.list_notes().await? {
+            // A predecessor had another identity if it was standalone and this process is not.
+            if parse_process(&note.location).is_some_and(|process| self.is_on_this_wal(&process)) {
+                delete_if_exists(&self.store, &note.location).await?;
+            }
         }
         Ok(())
     }
 
-    async fn read_second(&self, object: &ObjectMeta) -> Result<Option<i64>> {
-        let content = read_if_exists(&self.store, &object.location).await?.unwrap_or_default();
-        Ok(String::from_utf8_lossy(&content).trim().parse().ok())
-    }
-
-    async fn discard(&self, objects: &[ObjectMeta]) {
-        for object in objects {
-            // What is left behind is reported once more, by the next process.
-            let _ = delete_if_exists(&self.store, &object.location).await;
+    /// Gives up on a WAL of this identity, and deletes its heartbeat or note. A standalone process first records the lost
+    /// period. In a cluster, the other replicas may have the entries.
+    ///
+    /// # Errors
+    /// Fails if the store fails, in which case the call can be repeated.
+    pub async fn give_up(&mut self, lost: &LostWal, noticed_at: Timestamp) -> Result<()> {
+        if self.process.identity == STANDALONE_IDENTITY {
+            self.record_loss(lost.period(noticed_at)).await?;
         }
+        delete_if_exists(&self.store, &lost.evidence).await?;
+        if let Some(silent) = &mut self.silent {
+            silent.retain(|object| object.location != lost.evidence);
+        }
+        Ok(())
     }
 
-    /// Sets the Unix second from which this process's entries may be unflushed, for the next heartbeats and for
-    /// [`Self::withdraw`].
-    pub fn set_unflushed_since(&mut self, second: Option<i64>) {
-        self.unflushed_since = second;
+    /// Records a lost period, and announces it.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn record_loss(&self, period: TimeRange) -> Result<()> {
+        Registry::new(self.store.clone()).record_period(period).await?;
+        announce(&self.store).await
+    }
+
+    async fn read_other_wals(&self, objects: &[ObjectMeta]) -> Result<Vec<LostWal>> {
+        let mut wals = Vec::new();
+        for ObjectMeta { location, .. } in objects {
+            let Some(process) = parse_process(location) else { continue };
+            if self.is_on_this_wal(&process) {
+                continue;
+            }
+            // Its process may have withdrawn it since the listing.
+            let Some(content) = read_if_exists(&self.store, location).await? else { continue };
+            wals.push(LostWal {
+                other_identity: (process.identity != self.process.identity).then_some(process.identity),
+                unflushed: Unflushed::parse(&String::from_utf8_lossy(&content)),
+                evidence: location.clone(),
+            });
+        }
+        Ok(wals)
+    }
+
+    fn is_on_this_wal(&self, process: &Process) -> bool {
+        self.lineage.contains(&process.incarnation)
     }
 
     /// Refreshes the heartbeat if necessary, and returns the incarnations of the other live processes.
@@ -222,66 +227,54 @@ impl Presence {
     /// # Errors
     /// Fails if the store fails.
     pub async fn poll(&mut self) -> Result<Vec<String>> {
+        let path = self.heartbeat.path().clone();
+        let has_claimed = self.silent.is_some();
         let mut objects = self.list().await?;
-        let is_fresh = self.last_refresh.is_some_and(|at| at.elapsed() < HEARTBEAT_PERIOD);
-        let is_challenged = self.silent.is_some() && objects.len() > 1;
-        if !is_fresh || is_challenged || objects.iter().all(|object| object.location != self.path) {
-            self.store.put(&self.path, self.content().into()).await?;
+        let is_fresh = self.heartbeat.age().is_some_and(|age| age < HEARTBEAT_PERIOD);
+        let is_challenged = has_claimed && objects.len() > 1;
+        if !is_fresh || is_challenged || objects.iter().all(|object| object.location != path) {
+            self.heartbeat.write().await?;
             objects = self.list().await?;
-            if self.last_refresh.is_none() && self.silent.is_some() {
-                announce(&self.store).await?;
-            }
-            self.last_refresh = Some(Instant::now());
+        }
+        if has_claimed && !self.has_announced {
+            announce(&self.store).await?;
+            self.has_announced = true;
         }
 
-        let own = objects.iter().find(|object| object.location == self.path);
+        let own = objects.iter().find(|object| object.location == path);
         let now = own.map_or(0, |own| own.last_modified.timestamp());
         // Processes that claim one identity keep each other awake.
-        let expiry = if self.silent.is_some() { EXPIRY } else { EXPIRY + self.max_rest };
+        let expiry = if has_claimed { EXPIRY } else { EXPIRY + self.max_rest };
         let expired_before = now - expiry.as_secs() as i64;
 
         let mut others = Vec::new();
-        let mut still_silent = Vec::new();
-        for object in objects.iter().filter(|object| object.location != self.path) {
-            let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
-                continue;
-            };
-            let is_predecessor = self.predecessors.iter().any(|predecessor| predecessor == name);
-            if !is_predecessor && self.silent.iter().flatten().any(|silent| silent == object) {
-                still_silent.push(object.clone());
-            } else if is_predecessor || object.last_modified.timestamp() < expired_before {
+        let mut silent = Vec::new();
+        for object in objects.iter().filter(|object| object.location != path) {
+            let Some(process) = parse_process(&object.location) else { continue };
+            let is_expired = object.last_modified.timestamp() < expired_before;
+            // A duplicate that has died may have left unflushed entries behind, so its heartbeat falls silent instead.
+            let is_obsolete = is_expired && (!has_claimed || self.is_on_this_wal(&process));
+            if is_obsolete || self.predecessors.contains(&process.incarnation) {
                 delete_if_exists(&self.store, &object.location).await?;
+            } else if is_expired || self.silent.iter().flatten().any(|silent| silent == object) {
+                silent.push(object.clone());
             } else {
-                others.push(name.to_owned());
+                others.push(process.incarnation);
             }
         }
 
         self.predecessors.clear();
-        self.silent = self.silent.as_ref().map(|_| still_silent);
+        self.silent = has_claimed.then_some(silent);
         Ok(others)
     }
 
-    /// Deletes the heartbeat, and leaves a note if there are unflushed entries.
-    ///
-    /// # Errors
-    /// Fails if the store fails; the heartbeat then expires.
-    pub async fn withdraw(self) -> Result<()> {
-        if self.unflushed_since.is_some() {
-            self.store.put(&self.note_path(&self.incarnation), self.content().into()).await?;
-        }
-        delete_if_exists(&self.store, &self.path).await
-    }
-
-    fn content(&self) -> String {
-        self.unflushed_since.map_or_else(|| "\n".to_owned(), |second| format!("{second}\n"))
-    }
-
-    fn note_path(&self, incarnation: &str) -> Path {
-        Path::from(UNFLUSHED_DIRECTORY).join(self.identity.as_str()).join(incarnation)
-    }
-
     async fn list(&self) -> Result<Vec<ObjectMeta>> {
-        self.store.list(Some(&self.directory)).try_collect().await
+        let directory = Path::from(DIRECTORY).join(self.process.identity.as_str());
+        self.store.list(Some(&directory)).try_collect().await
+    }
+
+    async fn list_notes(&self) -> Result<Vec<ObjectMeta>> {
+        self.store.list(Some(&Path::from(UNFLUSHED_DIRECTORY))).try_collect().await
     }
 }
 
@@ -333,74 +326,4 @@ pub async fn find_running(store: &dyn ObjectStore, poll_interval: Duration) -> R
 
 async fn list_all(store: &dyn ObjectStore) -> Result<Vec<ObjectMeta>> {
     store.list(Some(&Path::from(DIRECTORY))).try_collect().await
-}
-
-#[cfg(test)]
-mod tests {
-    use object_store::memory::InMemory;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn successor_without_wal_learns_what_was_unflushed() {
-        let store = Arc::new(InMemory::new());
-        let start = |incarnation: &str, predecessors: &[&str]| {
-            Presence::new(
-                store.clone(),
-                "standalone",
-                incarnation,
-                predecessors.iter().map(|p| (*p).into()).collect(),
-            )
-        };
-        for (incarnation, unflushed_since) in
-            [("killed", Some(1)), ("stopped", Some(2)), ("flushed", None), ("own", Some(3))]
-        {
-            let mut earlier = start(incarnation, &[]);
-            earlier.set_unflushed_since(unflushed_since);
-            earlier.poll().await.unwrap();
-            if incarnation != "killed" {
-                earlier.withdraw().await.unwrap();
-            }
-        }
-
-        let mut running = start("running", &[]);
-        running.poll().await.unwrap();
-        let mut successor = start("new", &["own"]);
-        successor.claim_identity().await.unwrap();
-        assert!(successor.poll().await.unwrap().is_empty());
-
-        running.claim_identity().await.unwrap();
-        running.poll().await.unwrap();
-        assert_eq!(successor.poll().await.unwrap(), ["running"]);
-        let killed = LostWal { other_identity: None, unflushed_since: Some(1), stopped_by: 9 };
-        let lost_periods = async || Registry::new(store.clone()).list_all().await.unwrap().lost_periods;
-        assert_eq!(lost_periods().await, []);
-        assert_eq!(successor.take_silent(9).await.unwrap(), [killed]);
-        assert_eq!(successor.take_silent(9).await.unwrap(), []);
-
-        let stranger = Presence::new(successor.store.clone(), "another", "first", Vec::new());
-        let seen = stranger.take_notes().await.unwrap();
-        assert!(seen.iter().any(|lost| lost.other_identity.is_some() && lost.unflushed_since == Some(2)));
-        assert_eq!(lost_periods().await, [TimeRange::new(0, 10 * SECOND)]);
-        let notes = successor.take_notes().await.unwrap();
-        assert_eq!(lost_periods().await.len(), 2);
-        assert!(
-            matches!(notes[..], [LostWal { other_identity: None, unflushed_since: Some(2), .. }]),
-            "{notes:?}"
-        );
-        assert_eq!(successor.take_notes().await.unwrap(), []);
-    }
-
-    #[tokio::test]
-    async fn detects_running_clone_but_not_restart() {
-        let store = Arc::new(InMemory::new());
-        let mut original = Presence::new(store.clone(), "standalone", "a", Vec::new());
-        assert!(original.poll().await.unwrap().is_empty());
-        let mut clone = Presence::new(store, "standalone", "b", vec!["a".into()]);
-        assert!(clone.poll().await.unwrap().is_empty());
-        assert_eq!(original.poll().await.unwrap(), ["b"]);
-        assert_eq!(clone.poll().await.unwrap(), ["a"]);
-        clone.withdraw().await.unwrap();
-        assert!(original.poll().await.unwrap().is_empty());
-    }
 }

@@ -16,6 +16,7 @@ mod listeners;
 mod notices;
 mod otlp;
 mod peers;
+mod presence;
 mod process;
 mod reporter;
 mod respelled;
@@ -62,7 +63,7 @@ use crate::build_info;
 use crate::last_start::LastStart;
 
 pub(crate) use peers::load_tokens;
-pub(crate) use safeguards::{max_rest, presence_interval};
+pub(crate) use presence::{max_rest, presence_interval};
 pub(crate) use skald_storage::presence::STANDALONE_IDENTITY;
 
 /// Timeout for exporting the remaining traces at shutdown.
@@ -309,10 +310,7 @@ impl Node {
         let context = NodeContext::new(&config, &self.process, network, limits, memory, host).await?;
         formats::watch(&context)?;
         let roles = Roles::start(&config, &context, auth.clone(), self.address).await?;
-        // Let the roles of this process call each other.
-        context.publish(roles.handles.services.clone()).await?;
-
-        self.prepare_to_serve(&config, &context, &roles)?;
+        self.prepare_to_serve(&config, &context, &roles).await?;
 
         let cluster = context.cluster.clone();
         let ingester = roles.handles.ingester.clone();
@@ -337,15 +335,20 @@ impl Node {
     }
 
     /// Performs the steps that need the started roles, but must precede the first request.
-    fn prepare_to_serve(&self, config: &Config, context: &NodeContext, roles: &Roles) -> Result<()> {
+    async fn prepare_to_serve(&self, config: &Config, context: &NodeContext, roles: &Roles) -> Result<()> {
         let ingester = roles.handles.ingester.as_ref();
         // The record is stored in the WAL directory, which the started ingester has locked.
         if let Some(ingester) = ingester {
             respelled::check_replayed(config, ingester)?;
             LastStart::record(config, self.address)?;
         }
-        let process = safeguards::start(config, context, ingester);
-        notices::watch(context, roles, process, presence_interval(&config.common.storage))?;
+
+        let presence = presence::start(config, context, ingester);
+        // Let the roles of this process call each other.
+        context.publish(roles.handles.services.clone(), presence.suspected_losses).await?;
+        presence.first_write.wait().await;
+        safeguards::start(config, context);
+        notices::watch(context, roles, presence.process, presence_interval(&config.common.storage))?;
 
         // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
         // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.

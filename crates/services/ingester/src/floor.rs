@@ -1,5 +1,6 @@
 //! The *floor*: a timestamp below which this ingester holds no acknowledged, unflushed entry. It is published in the
-//! ingester's registration, so that queries of older days can do without the ingester.
+//! ingester's registration, so that queries of older days can do without the ingester. A standalone process publishes it
+//! in its heartbeat. If the WAL is lost, the lost period begins at the floor.
 //!
 //! Most entries are recent when they arrive, so the floor trails the oldest unflushed push by [`MIN_FLOOR_AGE`]. A push
 //! with an older entry is *late*. It waits until the floor is lifted in the store, and the floor returns once all late

@@ -244,6 +244,11 @@ impl Ingester {
         self.core.oldest_stamp()
     }
 
+    /// Returns `true` if the replay has found that a part of the WAL is missing, or has skipped corrupt records.
+    pub fn has_lost_records(&self) -> bool {
+        self.core.metrics.wal.corruptions.get() > 0
+    }
+
     /// Returns `true` if entries of `tenant` are not in its table yet.
     pub fn has_unflushed(&self, tenant: &TenantId) -> bool {
         self.core.get_tenant(tenant).is_some_and(|tenant| tenant.lock().oldest_second().is_some())
@@ -315,7 +320,7 @@ impl Ingester {
     }
 
     /// Rejects pushes until [`Ingester::finish_joining`] is called, because query frontends may not have
-    /// discovered this ingester yet. Queries are still served.
+    /// discovered this ingester yet, or the loss of its WAL would leave no trace in the store. Queries are still served.
     pub fn begin_joining(&self) {
         self.core.joining.store(true, Ordering::Release);
     }
@@ -468,7 +473,9 @@ impl skald_rpc::Ingester for Ingester {
             return Err(rejection);
         }
         if self.core.joining.load(Ordering::Acquire) {
-            return Err(Error::unavailable("ingester is joining the cluster and does not accept pushes yet"));
+            return Err(Error::unavailable(
+                "ingester does not accept pushes yet: it is joining the cluster, or has yet to register in the object store",
+            ));
         }
         self.core.unusable_tables.check(&push.tenant)?;
 

@@ -325,7 +325,9 @@ impl Cluster {
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
         // Each start on a WAL gets a random ID (its incarnation), and the WAL records them (its lineage). If
         // the registered ID is not among them, the disk was wiped or rolled back.
-        let lost = previous.as_ref().filter(|previous| !lineage.descends_from(&previous.incarnation));
+        let lost = previous
+            .as_ref()
+            .filter(|previous| !lineage.descends_from(&previous.incarnation) || ingester.has_lost_records());
         if let Some(lost) = lost {
             self.register_lost_wal(lost).await;
         }
@@ -390,7 +392,7 @@ impl Cluster {
     /// period if there are none. Must be called before the gRPC address is published, which makes the ingester queryable.
     async fn register_lost_wal(&self, previous: &Registration) {
         tracing::error!(
-            "this ingester's write-ahead log is empty or outdated; its unflushed entries remain only on other replicas, if any"
+            "this ingester's write-ahead log is empty, outdated or incomplete; its unflushed entries remain only on other replicas, if any"
         );
         if previous.written_factor.unwrap_or(self.topology.view().replication_factor()) > 1 {
             let lost = previous.for_lost_wal();

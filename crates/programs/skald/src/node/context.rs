@@ -28,6 +28,7 @@ use skald_storage::table::{self, Catalog, CatalogConfig};
 
 use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
+use super::presence::SuspectedLosses;
 use super::process::ProcessStatus;
 use super::safeguards::Alarms;
 use super::{bootstrap, standalone};
@@ -190,10 +191,10 @@ impl NodeContext {
     }
 
     /// Adds the local services to the cluster view, so that local roles can call them directly.
-    pub(super) async fn publish(&self, services: Services) -> Result<()> {
+    pub(super) async fn publish(&self, services: Services, suspected_losses: SuspectedLosses) -> Result<()> {
         match &self.cluster {
             Some(cluster) => cluster.set_local(services),
-            None => standalone::publish(self, services).await?,
+            None => standalone::publish(self, services, suspected_losses).await?,
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
@@ -12,7 +13,7 @@ use skald_api::cluster::{MemberStatus, Members};
 use skald_cluster::ring::RingMember;
 use skald_cluster::topology::Member;
 use skald_cluster::{Role, State, Topology, View};
-use skald_model::{Error, Kind, Result};
+use skald_model::{Error, Kind, Result, TimeRange};
 use skald_rpc::grpc::Services;
 use skald_runtime::Clock;
 use skald_storage::registry::Registry;
@@ -20,16 +21,24 @@ use tokio::sync::watch;
 
 use super::cluster::registry_watcher::RegistryWatcher;
 use super::context::NodeContext;
+use super::presence::SuspectedLosses;
 
 /// The member name of a standalone process.
 pub(super) const MEMBER_NAME: &str = "local";
+const LIST_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Publishes the view of the local `services`, and again whenever the lost periods in the store change.
-pub(super) async fn publish(context: &NodeContext, services: Services) -> anyhow::Result<()> {
+/// Publishes the view of the local `services`, and again whenever the lost periods change. Even the first view has all of
+/// them, including the suspected ones.
+pub(super) async fn publish(
+    context: &NodeContext,
+    services: Services,
+    mut suspicions: SuspectedLosses,
+) -> anyhow::Result<()> {
     let topology = context.topology.clone();
     let ingester_name = context.ingester_name.clone();
     let roles = context.targets.roles();
-    let publish_view = move |lost_periods| {
+    let publish_view = move |recorded: &[TimeRange], suspected: &[TimeRange]| {
+        let lost_periods = [recorded, suspected].concat();
         topology.publish(view(&services, ingester_name.as_deref(), &roles).with_lost_periods(lost_periods));
     };
 
@@ -38,12 +47,26 @@ pub(super) async fn publish(context: &NodeContext, services: Services) -> anyhow
     let listener = context.announcements.listen();
     watcher.poll().await.context("failed to list the lost periods")?;
     let mut listed = watcher.subscribe();
-    publish_view(listed.borrow().lost_periods.clone());
+    let mut suspected = suspicions.recv().await.unwrap_or_default();
+    publish_view(&listed.borrow().lost_periods, &suspected);
 
-    context.tasks.spawn("registry-watcher", move |token| watcher.run(listener, token));
+    let polling = watcher.clone();
+    context.tasks.spawn("registry-watcher", move |token| polling.run(listener, token));
     context.tasks.spawn_cancellable("lost-periods", async move {
-        while listed.changed().await.is_ok() {
-            publish_view(listed.borrow().lost_periods.clone());
+        loop {
+            tokio::select! {
+                // `watcher` keeps the channel open.
+                _ = listed.changed() => {}
+                Some(periods) = suspicions.recv() => {
+                    // Queries keep warning of a suspected period until the listing has it, if it was confirmed.
+                    publish_view(&listed.borrow().lost_periods, &[&suspected[..], &periods].concat());
+                    while watcher.poll().await.is_err() {
+                        tokio::time::sleep(LIST_RETRY_DELAY).await;
+                    }
+                    suspected = periods;
+                }
+            }
+            publish_view(&listed.borrow().lost_periods, &suspected);
         }
     });
     Ok(())

@@ -30,11 +30,11 @@ fn process_without_wal_of_its_predecessor_reports_missing_entries() {
     let store =
         format!("--set=common.storage.filesystem.chunks_directory={}", dir.path().join("store").display());
     let killed = Server::start(&dir.path().join("lost"), &[&store]);
-    wait_until("a heartbeat", || !walk(&dir.path().join("store/_skald/processes")).is_empty());
     killed.push_aged("app", 0, &["unflushed"]);
     drop(killed);
 
     let server = Server::start(&dir.path().join("empty"), &[&store]);
+    assert!(server.get("/loki/api/v1/labels").1.contains(LOSS_WARNING));
     wait_until("the report", || server.log().contains("entries may be missing"));
     assert!(server.log().contains("received_from="), "{}", server.log());
     assert!(!server.log().contains("duplicate process"), "{}", server.log());
@@ -66,6 +66,24 @@ fn process_without_wal_of_its_predecessor_reports_missing_entries() {
 
     fs::remove_dir_all(restored.join("tables/_skald/ingesters")).unwrap();
     wait_until("the warning to end", || !server.get("/loki/api/v1/labels").1.contains(LOSS_WARNING));
+}
+
+#[test]
+fn crash_is_a_loss_only_if_a_part_of_the_wal_is_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let warns = |server: &Server| server.get("/loki/api/v1/labels").1.contains(LOSS_WARNING);
+    Server::start(dir.path(), &[]).push_aged("app", 3, &["old"]);
+    let server = Server::start(dir.path(), &["--set=ingester.wal.flush_on_shutdown=false"]);
+    assert!(!warns(&server));
+    server.push_aged("app", 0, &["new"]);
+    server.terminate();
+
+    let mut segments = walk(&dir.path().join("wal"));
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    fs::remove_file(segments.last().unwrap()).unwrap();
+    let server = Server::start(dir.path(), &[]);
+    assert!(warns(&server));
+    assert_eq!(server.get_json("/api/v1/status")["findings"][0]["fault"], "entries_lost");
 }
 
 /// The store records the last time that Skald trusted. Here that time is a year behind the system clock, as
