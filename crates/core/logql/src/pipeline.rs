@@ -164,6 +164,7 @@ pub struct PipelineTask {
     cancellation: Cancellation,
     /// The error that aborted the last entry.
     failure: Option<Error>,
+    requires_certainty: bool,
 }
 
 impl Pipeline {
@@ -213,6 +214,7 @@ impl Pipeline {
             bounds: QueryBounds::default(),
             cancellation: Cancellation::default(),
             failure: None,
+            requires_certainty: false,
         };
         task.reset();
         task
@@ -251,6 +253,17 @@ impl PipelineTask {
     pub fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
         self.bounds = bounds;
         self.cancellation = cancellation.clone();
+    }
+
+    /// Makes the filters reject the entries that they cannot evaluate, for a caller that removes what passes.
+    ///
+    /// In a query, `| json | status > 500` also passes `{"status": "ok"}`, with an error that the reader sees. This has no
+    /// effect on a pipeline that asks for such entries, as with `| __error__!=""`.
+    #[must_use]
+    pub fn requiring_certainty(self) -> Self {
+        let selects_errors =
+            self.pipeline.stages.iter().any(|op| matches!(op, Op::Filter(filter) if filter.selects_errors()));
+        Self { requires_certainty: !selects_errors, ..self }
     }
 
     /// Returns `true` if the entry passes all filters.
@@ -371,6 +384,7 @@ impl PipelineTask {
             bounds: &self.bounds,
             cancellation: &self.cancellation,
             meter: None,
+            requires_certainty: self.requires_certainty,
         };
         for stage in &self.pipeline.stages {
             evaluation.apply(stage)?;

@@ -75,12 +75,73 @@ impl DeleteFilter {
             self.pipelines.resize_with(index + 1, || None);
         }
         let task = self.pipelines[index].get_or_insert_with(|| {
-            let mut task = pipeline.task();
+            let mut task = pipeline.task().requiring_certainty();
             task.set_bounds(EVALUATION_BOUNDS, &self.cancellation);
             task
         });
 
         // An entry that exceeds the evaluation bounds is kept.
         task.accepts(entry.timestamp, entry.line, labels, entry.metadata).unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skald_model::TimeRange;
+    use skald_model::removal::DeleteRule;
+
+    use super::*;
+
+    const LINES: [&str; 6] = [
+        r#"{"status": 503, "from": "10.0.0.1"}"#,
+        r#"{"status": 200, "from": "192.0.2.1", "level": "info"}"#,
+        r#"{"status": "ok", "from": "nowhere", "level": "info"}"#,
+        r#"{"status": "ok", "user": "ada"}"#,
+        r#"{"user": "ada", "text": "cut o"#,
+        "no JSON",
+    ];
+
+    /// Returns the positions of the [`LINES`] that a request with `stages` deletes.
+    fn deleted(stages: &str) -> Vec<usize> {
+        let query = format!(r#"{{app="a"}} {stages}"#).into();
+        let delete =
+            CompiledDelete::compile(DeleteRule { generation: 1, accepted: 0, range: TimeRange::ALL, query });
+        let mut filter = DeleteFilter::new(RemovalRules {
+            deletes: [Arc::new(delete.unwrap())].into(),
+            ..RemovalRules::default()
+        });
+
+        let labels = Labels::from_pairs([("app", "a")]);
+        let entry = |line: &'static str| Entry {
+            timestamp: 0,
+            received: None,
+            line: line.as_bytes(),
+            metadata: LabelsRef::EMPTY,
+        };
+        (0..LINES.len()).filter(|index| filter.matches_delete(0, &labels, entry(LINES[*index]))).collect()
+    }
+
+    #[test]
+    fn keeps_what_a_filter_cannot_evaluate() {
+        assert_eq!(deleted("| json | status > 500"), [0]);
+        assert_eq!(deleted(r#"| json | __error__="" | status > 500"#), [0]);
+        assert_eq!(deleted("| json | status > 500 | drop __error__"), [0]);
+        assert_eq!(deleted(r#"| json | level != "info""#), [0, 3]);
+        assert_eq!(deleted(r#"| json | from != ip("10.0.0.0/8")"#), [1]);
+        assert_eq!(deleted(r#"| json | line_format "{{.level}}" != "info""#), [0, 3]);
+    }
+
+    #[test]
+    fn deletes_what_certainly_matches_in_spite_of_an_error() {
+        assert_eq!(deleted(r#"| json | status > 500 or user = "ada""#), [0, 3, 4]);
+        assert_eq!(deleted(r#"| json | app = "a""#), [0, 1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn deletes_errors_that_the_request_names() {
+        assert_eq!(deleted(r#"| json | __error__ != """#), [4, 5]);
+        assert_eq!(deleted(r#"| json | status > 500 | __error__ = "LabelFilterErr""#), [2, 3]);
     }
 }

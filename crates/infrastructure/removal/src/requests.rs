@@ -195,7 +195,8 @@ pub fn select_events(query: &str, range: TimeRange) -> Option<String> {
     let [start, end] = events::to_sources(range);
     let sources = r#"json sources_start="sources[0]", sources_end="sources[1]""#;
     let overlap = format!("sources_start <= {} and sources_end >= {}", end.max(0), start.max(0));
-    Some(format!(r#"{selection} | {sources} | sources_end="" or ({overlap})"#))
+    // An event whose sources are unknown may draw on any entry.
+    Some(format!(r#"{selection} | {sources} | sources_end="" or __error__!="" or ({overlap})"#))
 }
 
 impl DeleteList {

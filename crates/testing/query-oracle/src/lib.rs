@@ -14,7 +14,7 @@ use bytes::Bytes;
 use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
 use prometheus::Registry;
-use skald_logql::{Expr, LogQuery, MetricQuery, PartialAggregate, PlainLabels, Steps};
+use skald_logql::{Expr, LogQuery, MetricQuery, PartialAggregate, PipelineTask, PlainLabels, Steps};
 use skald_model::removal::RemovalSpec;
 use skald_model::result::QueryData;
 use skald_model::time::SECOND;
@@ -234,7 +234,7 @@ impl SortedRun {
 
         for rule in &spec.deletes {
             if rule.generation > origin.delete_generation && origin.min_received <= rule.accepted {
-                let mut process = processor(&rule.query);
+                let mut process = processor_with(&rule.query, PipelineTask::requiring_certainty);
                 entries.retain(|entry| !rule.range.contains(entry.timestamp) || process(entry).is_none());
             }
         }
@@ -316,10 +316,17 @@ fn parse(query: &str) -> Expr {
 
 /// Returns a function that runs a log query on one entry.
 fn processor(query: &str) -> impl FnMut(&Entry) -> Option<LogEntry> + use<> {
+    processor_with(query, std::convert::identity)
+}
+
+fn processor_with(
+    query: &str,
+    prepare: fn(PipelineTask) -> PipelineTask,
+) -> impl FnMut(&Entry) -> Option<LogEntry> + use<> {
     let Expr::Log(log) = parse(query) else { panic!("expected a log query: {query}") };
     let query = LogQuery::compile(&log);
     assert!(query.deferred_error.is_none(), "{:?}", query.deferred_error);
-    let mut pipeline = query.pipeline.as_ref().map(|p| p.task());
+    let mut pipeline = query.pipeline.as_ref().map(|p| prepare(p.task()));
     let mut plain = PlainLabels::default();
     move |entry| {
         let Entry { stream, timestamp, line, metadata } = entry;

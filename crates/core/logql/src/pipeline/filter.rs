@@ -3,7 +3,7 @@
 use skald_model::Matcher;
 
 use super::StageError;
-use super::ip::IpMatcher;
+use super::ip::{IpMatcher, has_address};
 use super::labels::{ERROR, ERROR_DETAILS, EntryState, NameId};
 use crate::ast::{Comparison, LabelFilter, Quantity};
 use crate::units;
@@ -137,6 +137,38 @@ impl Filter {
                 })
             }
             Filter::Ip { label: id, .. } => state.get(*id).is_some_and(|value| !self.rejects_value(value)),
+        }
+    }
+
+    /// Like [`Self::matches`], but a condition that cannot be evaluated is false: a comparison with a value of another type, or
+    /// a matcher on a label that a failed stage may have missed. Filters have no `not`, so the result is certain.
+    pub(crate) fn certainly_matches(&self, state: &mut EntryState) -> bool {
+        match self {
+            Filter::And(left, right) => left.certainly_matches(state) && right.certainly_matches(state),
+            Filter::Or(left, right) => left.certainly_matches(state) || right.certainly_matches(state),
+            Filter::Matcher(id, _) if state.has_error() && state.get(*id).is_none() => false,
+            Filter::Ip { label, .. }
+                if !state.get(*label).is_some_and(|value| has_address(value.as_bytes())) =>
+            {
+                false
+            }
+            Filter::Compare(id, ..) => {
+                state.get(*id).is_some_and(|value| self.test_value(value.as_bytes()) == Some(true))
+            }
+            Filter::Matcher(..) | Filter::Ip { .. } | Filter::Error(..) | Filter::ErrorDetails(..) => {
+                self.matches(state)
+            }
+        }
+    }
+
+    /// Returns `true` if the filter asks for entries that have an error, as `__error__!=""` does.
+    pub(crate) fn selects_errors(&self) -> bool {
+        match self {
+            Filter::Error(_, matcher) | Filter::ErrorDetails(_, matcher) => !matcher.matches_empty(),
+            Filter::And(left, right) | Filter::Or(left, right) => {
+                left.selects_errors() || right.selects_errors()
+            }
+            Filter::Matcher(..) | Filter::Compare(..) | Filter::Ip { .. } => false,
         }
     }
 }

@@ -57,21 +57,30 @@ impl IpMatcher {
         address.is_ipv4() == self.first.is_ipv4() && self.first <= address && address <= self.last
     }
 
-    /// Returns `true` if `text` contains an address in the range. Like Loki, it scans for the start of an
-    /// address and then greedily consumes address characters.
+    /// Returns `true` if `text` contains an address in the range.
     pub(crate) fn is_match(&self, text: &[u8]) -> bool {
-        let mut offset = 0;
-        while offset < text.len() {
-            if let Some(candidate) = leading_candidate(&text[offset..]) {
-                if parse_address(candidate).is_some_and(|address| self.contains(address)) {
-                    return true;
-                }
-                offset += candidate.len();
-            }
-            offset += 1;
-        }
-        false
+        any_address(text, |address| self.contains(address))
     }
+}
+
+/// Returns `true` if `text` contains any address.
+pub(super) fn has_address(text: &[u8]) -> bool {
+    any_address(text, |_| true)
+}
+
+/// Like Loki, scans for the start of an address and then greedily consumes address characters.
+fn any_address(text: &[u8], is_wanted: impl Fn(IpAddr) -> bool) -> bool {
+    let mut offset = 0;
+    while offset < text.len() {
+        if let Some(candidate) = leading_candidate(&text[offset..]) {
+            if parse_address(candidate).is_some_and(&is_wanted) {
+                return true;
+            }
+            offset += candidate.len();
+        }
+        offset += 1;
+    }
+    false
 }
 
 /// Returns the address characters at the start of `text`, if it starts like an address.

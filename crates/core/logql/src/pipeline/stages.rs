@@ -53,6 +53,8 @@ pub(super) struct EntryEvaluation<'a> {
     pub cancellation: &'a Cancellation,
     /// The budget that all templates of this entry share. It is created when the first template runs.
     pub meter: Option<Meter>,
+    /// See [`PipelineTask::requiring_certainty`](super::PipelineTask::requiring_certainty).
+    pub requires_certainty: bool,
 }
 
 /// The line as the next stage sees it.
@@ -76,7 +78,15 @@ impl EntryEvaluation<'_> {
     pub(super) fn apply(&mut self, stage: &Op) -> Result<(), Halt> {
         match stage {
             Op::Line(filter) => {
-                if !filter.matches(self.line.bytes()) {
+                let is_doubtful = self.requires_certainty
+                    && self.line.state == LineState::Rewritten
+                    && self.state.has_error();
+                if is_doubtful || !filter.matches(self.line.bytes()) {
+                    return Err(Halt::Dropped);
+                }
+            }
+            Op::Filter(filter) if self.requires_certainty => {
+                if !filter.certainly_matches(self.state) {
                     return Err(Halt::Dropped);
                 }
             }
