@@ -128,6 +128,8 @@ contents! {
     FormatLevels: "_skald/formats", Store, NamesOnly, Omitted;
     /// The time at which retention is evaluated.
     TrustedTime: "_skald/clock.json", Store, NamesOnly, Omitted;
+    /// Whether the store is live or an archive.
+    Purpose: "_skald/purpose", Store, NamesOnly, Omitted;
     /// Marks a store as a backup.
     BackupManifest: "_skald/backup.json", Store, NamesOnly, Omitted;
     /// Short-lived tests of conditional writes.

@@ -6,6 +6,7 @@
 //! - [`rewrite`] merges blocks and drops deleted or expired rows.
 //! - [`reader`] fetches and caches pages for queries; [`cache`] is the size-bounded in-memory cache.
 //! - [`registry`] lists the ingesters that may hold unflushed entries.
+//! - [`purpose`] tells an archive from a live store.
 //! - [`day_index`] answers for many blocks of a day at once.
 //! - [`aggregates`] stores the partial aggregates of repeated queries.
 //! - [`response`] encodes query responses as Parquet files.
@@ -46,6 +47,7 @@ pub mod day_index;
 pub mod layout;
 pub mod notice;
 pub mod presence;
+pub mod purpose;
 pub mod reader;
 pub mod registry;
 pub mod response;

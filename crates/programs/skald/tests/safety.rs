@@ -2,6 +2,7 @@
 //! misreport stored data.
 
 mod aggregates;
+mod archive;
 mod backup;
 mod corruption;
 mod day_index;

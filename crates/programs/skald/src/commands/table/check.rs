@@ -14,6 +14,7 @@ use skald_model::{Labels, Retention, TenantId, TenantLimits as _};
 use skald_removal::{DELETE_LIST_CODEC, RemovalRules};
 use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::{Config, Overrides};
+use skald_storage::purpose::Purpose;
 use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
@@ -42,9 +43,12 @@ pub(super) enum Mode {
 }
 
 pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Result<()> {
-    let config = args.config.load()?.config;
+    let mut config = args.config.load()?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
+    if Purpose::read(&catalog).await? == Purpose::Archive {
+        config.compactor.removal.retention_enabled = false;
+    }
 
     let depth = match depth {
         DepthArgs { rows: true, .. } => VerifyDepth::Rows(skald_logql::field_readers()),

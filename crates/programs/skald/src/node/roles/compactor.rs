@@ -44,7 +44,7 @@ pub(super) async fn create(
         context.catalog.clone(),
         context.limits.clone(),
         context.clock.clone(),
-        removal,
+        &skald_removal::Config { retention_enabled: context.expires_entries, ..removal.clone() },
         max_request_visibility_delay,
     );
 

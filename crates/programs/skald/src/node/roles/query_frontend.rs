@@ -6,7 +6,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use skald_model::TenantId;
 use skald_query_frontend::{Config, Frontend};
-use skald_server_config::{CompactorSection, FrontendSection, QuerierSection, QueryRangeSection};
+use skald_server_config::{FrontendSection, QuerierSection, QueryRangeSection};
 
 use super::{DeletedTenant, RoleHandles, RunningRole};
 use crate::node::context::NodeContext;
@@ -15,7 +15,6 @@ pub(super) async fn create(
     section: &FrontendSection,
     querier: &QuerierSection,
     query_range: &QueryRangeSection,
-    compactor: &CompactorSection,
     zone: &str,
     context: &NodeContext,
 ) -> Result<Arc<Frontend>> {
@@ -32,7 +31,7 @@ pub(super) async fn create(
         tail_buffer_bytes: querier.tail_buffer_bytes,
         ingester_timeout,
         max_outstanding_per_tenant,
-        retention_enabled: compactor.removal.retention_enabled,
+        retention_enabled: context.expires_entries,
         results_cache_bytes: query_range.results_cache_bytes(),
     };
 

@@ -1,0 +1,48 @@
+//! No server applies retention to an archive.
+
+use super::*;
+
+const RETENTION: [&str; 2] =
+    ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=48h"];
+
+/// Fills the archive `data/tables` with one expired line.
+fn write_archive(data: &Path) {
+    let live = tempfile::tempdir().unwrap();
+    let archive =
+        format!("--set=compactor.archive.filesystem.chunks_directory={}", data.join("tables").display());
+    let server = start_compacting(live.path(), &[&RETENTION[..], &[&archive]].concat());
+    server.push_aged("old", 4, &["archived"]).flush();
+    wait_until("archiving", || server.metric("skald_compactor_rows_archived_total") == 1.0);
+    server.terminate();
+}
+
+#[test]
+fn server_with_retention_keeps_an_archive() {
+    for is_recorded in [true, false] {
+        let data = tempfile::tempdir().unwrap();
+        write_archive(data.path());
+        if !is_recorded {
+            // Version 0.4 recorded no purpose.
+            fs::remove_file(data.path().join("tables").join(skald_storage::purpose::PATH)).unwrap();
+        }
+
+        // After the flush, the tables alone would look like live ones.
+        for expected in [&["archived", "pushed"][..], &["archived", "pushed", "pushed"]] {
+            let server = start_compacting(data.path(), &RETENTION);
+            server.push_aged("new", 0, &["pushed"]).flush().wait_for_compaction_round();
+            assert_eq!(server.all_lines().unwrap(), expected, "recorded: {is_recorded}");
+            assert!(server.terminate().1.contains("this store is an archive"));
+        }
+    }
+}
+
+#[test]
+fn live_store_without_a_recorded_purpose_still_expires() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::start(data.path(), &[]);
+    server.push_aged("a", 4, &["expired"]).push_aged("a", 0, &["recent"]).flush();
+    server.terminate();
+    fs::remove_file(data.path().join("tables").join(skald_storage::purpose::PATH)).unwrap();
+
+    assert_eq!(Server::start(data.path(), &RETENTION).all_lines().unwrap(), ["recent"]);
+}
