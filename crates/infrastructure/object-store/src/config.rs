@@ -27,6 +27,8 @@ pub struct StoreConfig {
     pub hedging: HedgingConfig,
     /// Skips the write probe when opening, for read-only commands. A local directory must already exist.
     pub read_only: bool,
+    /// Keeps the store's address, names and answers out of errors, which tenants may see, and logs them instead.
+    pub conceals_errors: bool,
 }
 
 impl StoreConfig {

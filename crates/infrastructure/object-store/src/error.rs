@@ -6,6 +6,9 @@ use skald_model::Kind;
 
 use super::service_error::describe;
 
+/// HTTP's words for a range beyond the end of an object.
+pub(crate) const OUT_OF_RANGE: &str = "Range Not Satisfiable";
+
 /// The result of opening a store.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -70,7 +73,7 @@ pub(super) fn io_error_kind(error: &object_store::Error) -> Option<io::ErrorKind
 /// public type for this.
 pub(crate) fn is_out_of_range(error: &object_store::Error) -> bool {
     const MESSAGES: [&str; 5] = [
-        "Range Not Satisfiable",
+        OUT_OF_RANGE,
         "Wanted range starting at",
         "Requested range was invalid",
         "Out of range of file",

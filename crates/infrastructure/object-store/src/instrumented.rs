@@ -16,9 +16,11 @@ use object_store::{
 };
 use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
+use skald_runtime::LogThrottle;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use super::conceal::conceal;
 use super::service_error::{MISSING_BUCKET, SKEWED_CLOCK, clarify, describe_briefly, has_code};
 
 /// The values of the `operation` label.
@@ -200,12 +202,42 @@ impl StoreMetrics {
 pub struct InstrumentedStore<S> {
     inner: S,
     metrics: StoreMetrics,
+    disclosure: Disclosure,
+}
+
+/// How much an error says.
+#[derive(Clone, Debug)]
+enum Disclosure {
+    Full,
+    /// Only the log has the text of a failure, as often as this allows.
+    Concealed(Arc<LogThrottle>),
+}
+
+impl Disclosure {
+    fn apply(&self, error: Error) -> Error {
+        let Self::Concealed(throttle) = self else { return clarify(error) };
+
+        let concealed = conceal(&error);
+        if Failure::from_error(&error).is_some()
+            && let Some(requests) = throttle.record()
+        {
+            tracing::warn!(error = %clarify(error), requests, "a request to the object store has failed");
+        }
+        concealed
+    }
 }
 
 impl<S: ObjectStore> InstrumentedStore<S> {
     /// Wraps `inner`.
     pub fn new(inner: S, metrics: StoreMetrics) -> Self {
-        Self { inner, metrics }
+        Self { inner, metrics, disclosure: Disclosure::Full }
+    }
+
+    /// See [`StoreConfig::conceals_errors`](crate::StoreConfig::conceals_errors).
+    #[must_use]
+    pub fn with_concealed_errors(self, conceals: bool) -> Self {
+        let disclosure = if conceals { Disclosure::Concealed(Arc::default()) } else { Disclosure::Full };
+        Self { disclosure, ..self }
     }
 
     async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
@@ -221,7 +253,7 @@ impl<S: ObjectStore> InstrumentedStore<S> {
         }
 
         self.metrics.record(operation, start, &result);
-        result.map_err(clarify)
+        result.map_err(|error| self.disclosure.apply(error))
     }
 }
 
@@ -268,11 +300,12 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         // Each deletion counts as one request. Its latency is unknown and is recorded as zero.
         let metrics = self.metrics.clone();
+        let disclosure = self.disclosure.clone();
         let deleted = self.inner.delete_stream(locations);
         let span = request_span(Operation::Delete);
         deleted
             .inspect(move |item| span.in_scope(|| metrics.record(Operation::Delete, Instant::now(), item)))
-            .map_err(clarify)
+            .map_err(move |error| disclosure.apply(error))
             .boxed()
     }
 
@@ -310,6 +343,7 @@ impl<S> InstrumentedStore<S> {
         // Fused, because `chain` polls an empty listing again after its end.
         let mut listing = listing.fuse();
         let metrics = self.metrics.clone();
+        let disclosure = self.disclosure.clone();
 
         let measured = async move {
             let start = metrics.begin();
@@ -320,7 +354,7 @@ impl<S> InstrumentedStore<S> {
             }
             futures::stream::iter(first).chain(listing)
         };
-        futures::stream::once(measured).flatten().map_err(clarify).boxed()
+        futures::stream::once(measured).flatten().map_err(move |error| disclosure.apply(error)).boxed()
     }
 }
 

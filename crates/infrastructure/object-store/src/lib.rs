@@ -23,6 +23,7 @@
 )]
 
 mod cloud;
+mod conceal;
 mod config;
 mod error;
 mod hedge;

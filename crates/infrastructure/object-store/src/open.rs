@@ -60,7 +60,8 @@ async fn open_with_metrics(
     }
 
     let hedging = if config.is_directory() { HedgingConfig::OFF } else { config.hedging };
-    let instrumented = InstrumentedStore::new(backend, metrics.clone());
+    let instrumented =
+        InstrumentedStore::new(backend, metrics.clone()).with_concealed_errors(config.conceals_errors);
     let store = Arc::new(RetryStore::new(instrumented, RetryPolicy::default()).with_hedging(hedging));
     Ok(MeteredStore { store, metrics })
 }

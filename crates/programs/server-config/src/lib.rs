@@ -160,6 +160,11 @@ impl Config {
                 && !target::is_all(&self.target))
     }
 
+    /// Returns `true` if requests act for tenants, whose users are not the operators of the server.
+    pub fn is_multi_tenant(&self) -> bool {
+        self.auth_enabled || self.auth.is_enabled()
+    }
+
     /// Fills in defaults that depend on other keys: paths under `common.path_prefix`, the replication factor
     /// (3 in a cluster), and S3 credentials from the endpoint URL.
     pub fn derive_defaults(&mut self) {
