@@ -10,13 +10,16 @@ info:
     **Authentication** is off unless `auth.file` is set. The `x-access` field of each operation names the access that it then requires:
 
     - `open`: no credentials.
-    - `metrics`: no credentials if `auth.metrics_open` is `true`, and the `operate` permission if it is `false`. By default, that
-      permission is required while a grant has selectors or `lbac.enabled` is set. `lbac.enabled` without authentication gives 403.
+    - `metrics`: the `metrics` permission, or no credentials if `auth.metrics_open` is `true`. `lbac.enabled` without authentication
+      gives 403.
     - `authenticated`: any account.
     - `read`, `write`, `delete`: that permission in the request's tenant.
     - `rules`: the `rules` and `read` permissions in the request's tenant.
     - `admin`: the `admin` permission in the request's tenant, or the `operate` permission.
     - `operate`: the `operate` permission.
+
+    Without authentication, the changes that need `delete`, `admin` or `operate` give 403 unless `auth.admin_open` allows them, which by
+    default it does on loopback. Flushes and `/ingester/prepare_shutdown` are exempt.
 
     **Forms.** Operations with a form body read their query parameters from the form first and the URL second. A mandatory parameter
     of such an operation is therefore marked as required in its description only. An empty value counts as absent.

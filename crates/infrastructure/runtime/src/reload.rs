@@ -44,6 +44,11 @@ pub trait FileSource: Send + Sync + 'static {
         self.build(files)
     }
 
+    /// Returns what applies while `files` are invalid, if that is not the whole last valid value.
+    fn degrade(&self, _files: &Self::Files, _last_valid: &Self::Value) -> Option<Self::Value> {
+        None
+    }
+
     /// Returns a short description of a reloaded value for the log.
     fn summary(&self, value: &Self::Value) -> String;
 
@@ -51,21 +56,23 @@ pub trait FileSource: Send + Sync + 'static {
     fn on_poll(&self, _is_valid: bool) {}
 }
 
-/// Polls a [`FileSource`] and reloads its value. Retains the last valid value while the files are invalid.
+/// Polls a [`FileSource`] and reloads its value. While the files are invalid, it retains the last valid value,
+/// or what [`FileSource::degrade`] leaves of it.
 ///
 /// Changes are debounced: two consecutive polls must read the same contents. Files are often rewritten in
 /// place, and an empty or truncated file may well be valid.
 pub struct FileWatcher<S: FileSource> {
     source: S,
     value: RwLock<Arc<S::Value>>,
-    state: Mutex<WatchState<S::Files>>,
+    state: Mutex<WatchState<S>>,
 }
 
-struct WatchState<F> {
-    /// The contents that the current value was built from.
-    applied: F,
+struct WatchState<S: FileSource> {
+    /// The contents that the current value was built from. `None` if that is degraded.
+    applied: Option<S::Files>,
+    last_valid: Arc<S::Value>,
     /// The contents at the last poll, if they differed from `applied`.
-    pending: Option<F>,
+    pending: Option<S::Files>,
 }
 
 impl<S: FileSource> FileWatcher<S> {
@@ -75,9 +82,10 @@ impl<S: FileSource> FileWatcher<S> {
     /// Fails if the files are unreadable or invalid.
     pub fn load(source: S) -> Result<Self, S::Error> {
         let files = source.read()?;
-        let value = RwLock::new(Arc::new(source.build_initial(&files)?));
+        let value = Arc::new(source.build_initial(&files)?);
         source.on_poll(true);
-        Ok(Self { source, value, state: Mutex::new(WatchState { applied: files, pending: None }) })
+        let state = WatchState { applied: Some(files), last_valid: value.clone(), pending: None };
+        Ok(Self { source, value: RwLock::new(value), state: Mutex::new(state) })
     }
 
     /// Returns the current value.
@@ -118,7 +126,7 @@ impl<S: FileSource> FileWatcher<S> {
                 let error = error.to_string();
                 let last_error = errors.lock().insert(setting.to_owned(), error.clone());
                 if last_error.as_ref() != Some(&error) {
-                    tracing::error!(error, setting, "failed to reload files, keeping the last valid version");
+                    tracing::error!(error, setting, "failed to reload files");
                 }
             }
         }
@@ -127,7 +135,7 @@ impl<S: FileSource> FileWatcher<S> {
     /// Polls the files once. Returns the new value if they changed and have been stable for two polls.
     ///
     /// # Errors
-    /// Fails if the files are unreadable or invalid. The current value is retained.
+    /// Fails if the files are unreadable or invalid.
     pub fn poll(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
         let result = self.reload_if_changed();
         self.source.on_poll(result.is_ok());
@@ -139,7 +147,7 @@ impl<S: FileSource> FileWatcher<S> {
         let previous = state.pending.take();
 
         let files = self.source.read()?;
-        if files == state.applied {
+        if state.applied.as_ref() == Some(&files) {
             return Ok(None);
         }
         if previous.as_ref() != Some(&files) {
@@ -150,13 +158,18 @@ impl<S: FileSource> FileWatcher<S> {
         let value = match self.source.build(&files) {
             Ok(value) => Arc::new(value),
             Err(error) => {
+                if let Some(degraded) = self.source.degrade(&files, &state.last_valid) {
+                    state.applied = None;
+                    *self.value.write() = Arc::new(degraded);
+                }
                 // Keep the contents pending, so that the next poll fails too instead of debouncing them again.
                 state.pending = Some(files);
                 return Err(error);
             }
         };
 
-        state.applied = files;
+        state.applied = Some(files);
+        state.last_valid = value.clone();
         *self.value.write() = value.clone();
         Ok(Some(value))
     }

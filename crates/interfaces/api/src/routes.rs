@@ -161,14 +161,15 @@ pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteApi>> {
 
 pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
     vec![
-        route(Operate, GET.or(POST), "/flush", status::flush).with_mutating_get(),
-        route(Admin, POST, "/flush/tenant", status::flush_tenant),
+        route(Operate, GET.or(POST), "/flush", status::flush).with_mutating_get().harmless(),
+        route(Admin, POST, "/flush/tenant", status::flush_tenant).harmless(),
     ]
 }
 
 pub(crate) fn ingester_routes() -> Vec<RouteEntry<Arc<dyn Lifecycle>>> {
     vec![
-        route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
+        route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown)
+            .harmless(),
         route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown).with_mutating_get(),
     ]
 }
@@ -249,13 +250,19 @@ where
             handler(state.clone(), request).map(|output| Ok(output.into_response())).boxed()
         })
     };
-    RouteEntry { route: Route { access, methods, path, has_mutating_get: false }, bind: Box::new(bind) }
+    RouteEntry { route: Route::new(access, methods, path), bind: Box::new(bind) }
 }
 
 impl<S> RouteEntry<S> {
     /// Marks a route whose `GET` has side effects.
     fn with_mutating_get(mut self) -> Self {
         self.route.has_mutating_get = true;
+        self
+    }
+
+    /// Marks a route that clients without an account may use on any address, although it changes something.
+    fn harmless(mut self) -> Self {
+        self.route.is_harmless = true;
         self
     }
 }
@@ -308,7 +315,7 @@ mod tests {
             ("/loki/api/v1/drilldown-limits", "loki_api_v1_drilldown_limits"),
             ("/", "root"),
         ] {
-            let route = Route { access: Open, methods: GET, path, has_mutating_get: false };
+            let route = Route::new(Open, GET, path);
             assert_eq!(route.metric_label(), name);
         }
     }

@@ -25,8 +25,10 @@ pub enum Permission {
     Delete,
     /// Cancel a tenant's queries and flush it. Implies [`Self::Rules`] and [`Self::Delete`].
     Admin,
-    /// Inspect and control the cluster. This is the only permission that does not apply to a tenant.
+    /// Inspect and control the cluster. Implies [`Self::Metrics`].
     Operate,
+    /// Read `/metrics`.
+    Metrics,
 }
 
 /// Permissions in some tenants, optionally limited to some of their streams.
@@ -169,7 +171,7 @@ impl Grant {
         selectors: &[String],
     ) -> anyhow::Result<Self> {
         if tenants.is_empty() {
-            permissions.retain(|permission| *permission == Permission::Operate);
+            permissions.retain(|permission| permission.is_for_cluster());
         }
 
         let named = tenants.iter().filter(|tenant| *tenant != WILDCARD);
@@ -199,7 +201,12 @@ impl Grant {
             Permission::Rules | Permission::Delete => true,
             // An administrator of all streams of all tenants already controls all data, so `operate` adds no risk.
             Permission::Operate => self.all_tenants && self.selectors.is_empty(),
-            Permission::Write | Permission::Import | Permission::Read | Permission::Admin => false,
+            Permission::Metrics if self.gives(Permission::Operate) => return true,
+            Permission::Write
+            | Permission::Import
+            | Permission::Read
+            | Permission::Admin
+            | Permission::Metrics => false,
         };
         self.permissions.contains(&permission)
             || (implied_by_admin && self.permissions.contains(&Permission::Admin))
@@ -233,6 +240,11 @@ fn parse_selector(text: &str) -> anyhow::Result<Selector> {
 }
 
 impl Permission {
+    /// Returns `true` if it applies to no tenant.
+    pub(super) fn is_for_cluster(self) -> bool {
+        matches!(self, Self::Operate | Self::Metrics)
+    }
+
     /// Completes the sentence "… has no permission to".
     pub(super) fn verb(self) -> &'static str {
         match self {
@@ -243,6 +255,7 @@ impl Permission {
             Self::Delete => "delete",
             Self::Admin => "administer",
             Self::Operate => "operate the cluster",
+            Self::Metrics => "read metrics",
         }
     }
 }

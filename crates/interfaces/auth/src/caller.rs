@@ -13,7 +13,7 @@ use super::account::{Account, AccountKind, Permission};
 pub enum Access {
     /// No authentication.
     Open,
-    /// [`Self::Open`] if `auth.metrics_open` allows it, otherwise [`Self::Operate`].
+    /// [`Self::Open`] if `auth.metrics_open` allows it, otherwise the `metrics` permission.
     Metrics,
     /// Any authenticated account, regardless of its permissions.
     Authenticated,
@@ -72,7 +72,8 @@ pub(super) fn authorize(
     }
 
     match access {
-        Access::Operate | Access::Metrics => return require(account, Permission::Operate, None),
+        Access::Operate => return require(account, Permission::Operate, None),
+        Access::Metrics => return require(account, Permission::Metrics, None),
         Access::Admin if account.has_permission(Permission::Operate) => return Ok(()),
         _ => {}
     }

@@ -6,12 +6,14 @@
 //! tenant in `X-Scope-OrgID`, as they would behind an authenticating proxy.
 //!
 //! Authentication is disabled unless `auth.file` or [`auth.oidc.issuer`](oidc) is set. The file is reloaded
-//! when it changes; if the new version is invalid, the previous one stays in effect.
+//! when it changes. While it is invalid, only the accounts whose entries are unchanged stay in effect.
 
 mod account;
+mod anonymous;
 pub mod audit;
 mod caller;
 mod credentials;
+mod metrics_token;
 pub mod oidc;
 mod owner;
 mod policy;
@@ -46,12 +48,14 @@ use skald_runtime::reload::FileWatcher;
 use skald_runtime::{Clock, SystemClock, Tasks};
 
 use credentials::{Credentials, PasswordVerifier};
+use metrics_token::MetricsTokenFile;
 use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
 use refusal::Refusal;
 use signin::SignIn;
 use users::UsersFile;
 
 pub use account::{Account, AccountKind, Grant, Permission};
+pub use anonymous::{AdminOpen, Exposure};
 pub use caller::{Access, Caller};
 pub use policy::label_policy;
 pub use reauthenticate::Reauthenticator;
@@ -71,8 +75,14 @@ skald_config::with_defaults! {
         #[serde(with = "skald_config::units::duration")]
         pub reload_period: Duration = Duration::from_secs(10),
         /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#authentication)
-        /// while a grant has selectors or `lbac.enabled` is set.
+        /// if the server has accounts or `lbac.enabled` is set.
         pub metrics_open: MetricsOpen = MetricsOpen::Auto,
+        /// File with a bearer token that may read `/metrics` and nothing else, for a server with accounts.
+        pub metrics_token_file: PathBuf = PathBuf::new(),
+        /// Allow [destructive routes](security-model.md#without-accounts), such as delete requests, on a server without
+        /// accounts: `true`, `false`, or `auto`, which allows them only if the server listens on loopback. The default of
+        /// a Loki file is `loki`: like `auto`, but delete requests are allowed exactly if `compactor.retention_enabled` is set.
+        pub admin_open: AdminOpen = AdminOpen::Auto,
         /// Allow every client that can push to [import](from-loki.md#import-existing-logs) old entries, bypassing age and
         /// rate limits. Applies only when `auth_enabled` is `true` and `auth.file` is unset.
         pub imports_open: bool = false,
@@ -95,6 +105,7 @@ impl AuthConfig {
 pub struct Auth {
     config: AuthConfig,
     users: Arc<FileWatcher<UsersFile>>,
+    metrics_token: Option<Arc<FileWatcher<MetricsTokenFile>>>,
     verifier: PasswordVerifier,
     oidc: Option<Arc<Provider>>,
 }
@@ -115,15 +126,21 @@ impl Auth {
 
         let users = FileWatcher::load(UsersFile::new(config.file.clone()))
             .map_err(|error| anyhow!("auth.file: {error}"))?;
-        let oidc = Provider::new(&config.oidc, clock)?;
-        let auth =
-            Self { config: config.clone(), users: Arc::new(users), verifier: PasswordVerifier::new(), oidc };
-        Ok(Some(Arc::new(auth)))
+        Ok(Some(Arc::new(Self {
+            config: config.clone(),
+            users: Arc::new(users),
+            metrics_token: MetricsTokenFile::load(&config.metrics_token_file)?.map(Arc::new),
+            verifier: PasswordVerifier::new(),
+            oidc: Provider::new(&config.oidc, clock)?,
+        })))
     }
 
     /// Spawns the background tasks that reload the file when it changes, and fetch the provider's keys.
     pub fn watch(&self, tasks: &Tasks) {
         self.users.clone().watch(tasks, self.config.reload_period);
+        if let Some(token) = &self.metrics_token {
+            token.clone().watch(tasks, self.config.reload_period);
+        }
         if let Some(provider) = &self.oidc {
             provider.clone().watch(tasks);
         }
@@ -161,11 +178,20 @@ impl Auth {
         peer: Option<PeerAddress>,
     ) -> Result<Arc<Account>, Refusal> {
         let users = self.users.current();
-        let account = match Credentials::from_headers(headers) {
-            Some(Credentials::Token(token)) => match users.by_token(&token) {
-                Some(account) => Some(account),
-                None => self.authenticate_oidc(&token, headers.get(ID_TOKEN_HEADER)).await?,
-            },
+        let credentials = Credentials::from_headers(headers);
+        if credentials.as_ref().is_some_and(|credentials| users.is_suspended(credentials)) {
+            // Agents drop a batch after 401, and retry it after 503.
+            let message = "this account is suspended until the server's operator has corrected auth.file";
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message).into());
+        }
+
+        let account = match credentials {
+            Some(Credentials::Token(token)) => {
+                match users.by_token(&token).or_else(|| self.scraper(&token)) {
+                    Some(account) => Some(account),
+                    None => self.authenticate_oidc(&token, headers.get(ID_TOKEN_HEADER)).await?,
+                }
+            }
             Some(Credentials::Basic { user, password }) => {
                 self.verifier.verify(&users, &user, password, peer).await?
             }
@@ -173,6 +199,11 @@ impl Auth {
         };
 
         account.ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, "authentication required").into())
+    }
+
+    /// Returns the account of `token` if it is that of `auth.metrics_token_file`.
+    fn scraper(&self, token: &str) -> Option<Arc<Account>> {
+        self.metrics_token.as_ref()?.current().account(token)
     }
 }
 
@@ -261,13 +292,10 @@ impl AuthGuard {
         }
     }
 
-    /// Decided for each request, because a reload of the users file can add or remove selectors.
     fn are_metrics_open(&self) -> bool {
-        match (self.config.metrics_open, &self.auth) {
-            (MetricsOpen::Always, _) => true,
-            (MetricsOpen::Never, Some(_)) => false,
-            (MetricsOpen::Auto, Some(auth)) => !self.config.lbac_enabled && !auth.has_selectors(),
-            (_, None) => !self.config.lbac_enabled,
+        match self.config.metrics_open {
+            MetricsOpen::Always => true,
+            MetricsOpen::Auto | MetricsOpen::Never => self.auth.is_none() && !self.config.lbac_enabled,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The description of a route, from which its authorization and auditing follow.
 
 use axum::routing::MethodFilter;
+use http::Method;
 
 use crate::caller::Access;
 
@@ -15,9 +16,28 @@ pub struct Route {
     pub path: &'static str,
     /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must then use `POST`.
     pub has_mutating_get: bool,
+    /// Whether its changes lose nothing and interrupt nobody, although they need a permission of administrators.
+    pub is_harmless: bool,
 }
 
 impl Route {
+    /// Creates a route whose `GET` changes nothing.
+    pub fn new(access: Access, methods: MethodFilter, path: &'static str) -> Self {
+        Self { access, methods, path, has_mutating_get: false, is_harmless: false }
+    }
+
+    /// Returns `true` if a request with `method` changes nothing.
+    pub(crate) fn only_reads(&self, method: &Method) -> bool {
+        matches!(*method, Method::GET | Method::HEAD) && !self.has_mutating_get
+    }
+
+    /// Returns `true` if a request with `method` can erase entries, or disrupt the service. That follows from the permission,
+    /// so a new route is *destructive* unless it says otherwise.
+    pub(crate) fn is_destructive(&self, method: &Method) -> bool {
+        let is_privileged = matches!(self.access, Access::Delete | Access::Admin | Access::Operate);
+        is_privileged && !self.is_harmless && !self.only_reads(method)
+    }
+
     /// Returns the path without the prefix of its API, such as `query_range`.
     pub fn name(&self) -> &'static str {
         let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/"];

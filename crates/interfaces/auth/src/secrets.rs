@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 pub const MIN_TOKEN_BYTES: usize = 32;
 
 /// A salted Argon2id password hash (RFC 9106).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PasswordHash(String);
 
 /// The SHA-256 hash of a token. Tokens are long and random, so they do not need a slow hash.
@@ -39,6 +39,10 @@ impl PasswordHash {
 impl TokenHash {
     pub(super) fn from_token(token: &str) -> Self {
         Self(Sha256::digest(token.as_bytes()).into())
+    }
+
+    pub(super) fn to_hex(self) -> String {
+        hex::encode(self.0)
     }
 
     /// Parses a hash in hexadecimal.

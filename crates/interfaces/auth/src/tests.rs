@@ -67,7 +67,8 @@ async fn enforces_permissions_and_tenants() {
     let unauthenticated = "authentication required";
     for (access, credentials, tenant, expected) in [
         (Access::Open, "", "", (200, "")),
-        (Access::Metrics, "", "", (200, "")),
+        (Access::Metrics, "", "", (401, unauthenticated)),
+        (Access::Metrics, &token, "", (403, "account agent has no permission to read metrics")),
         (Access::Read, "", "a", (401, unauthenticated)),
         (Access::Read, "Bearer nothing", "a", (401, unauthenticated)),
         (Access::Read, "Basic !!!", "a", (401, unauthenticated)),
@@ -131,14 +132,46 @@ async fn reload_invalidates_cached_password() {
 }
 
 #[tokio::test]
-async fn metrics_are_closed_while_a_grant_has_selectors() {
-    let (_dir, auth) = load_auth("{}");
-    for (selectors, status) in [("[]", 200), ("['{a=\"b\"}']", 401), ("[]", 200)] {
-        let yaml =
-            format!("groups: [{{name: g, tenants: [t], permissions: [read], selectors: {selectors}}}]");
-        std::fs::write(&auth.config.file, yaml).unwrap();
-        assert!(auth.users.poll().unwrap().is_none() && auth.users.poll().unwrap().is_some());
-        assert_eq!(send(&auth, Access::Metrics, &[]).await.0, status, "{selectors}");
+async fn metrics_token_reads_only_metrics() {
+    let (dir, auth) = load_auth("{}");
+    let metrics_token_file = dir.path().join("token");
+    std::fs::write(&metrics_token_file, format!("{TOKEN}\n")).unwrap();
+    let auth = Auth::load(&AuthConfig { metrics_token_file, ..auth.config.clone() }).unwrap().unwrap();
+
+    let bearer = format!("Bearer {TOKEN}");
+    for (access, status) in [(Access::Metrics, 200), (Access::Operate, 403), (Access::Read, 403)] {
+        assert_eq!(send(&auth, access, &[("authorization", &bearer)]).await.0, status, "{access:?}");
+    }
+    assert_eq!(send(&auth, Access::Metrics, &[("authorization", "Bearer other")]).await.0, 401);
+}
+
+#[tokio::test]
+async fn invalid_file_keeps_no_revoked_account() {
+    let valid = users_yaml();
+    let (_dir, auth) = load_auth(&valid);
+    let user = basic("grafana", "s3cret:with colon");
+    let bearer = format!("Bearer {TOKEN}");
+    let without_token = valid.split("tokens:").next().unwrap();
+
+    for (yaml, expected) in [
+        (Some(format!("{without_token}tokens:\n- {{nme: ")), [200, 401]),
+        (Some(valid.replace("[write]", "[wrte]")), [200, 503]),
+        (None, [503, 503]),
+        (Some(valid.clone()), [200, 200]),
+    ] {
+        match &yaml {
+            Some(yaml) => std::fs::write(&auth.config.file, yaml).unwrap(),
+            None => std::fs::remove_file(&auth.config.file).unwrap(),
+        }
+        // A change applies once two polls have read it.
+        auth.users.poll().unwrap();
+        assert_eq!(auth.users.poll().is_ok(), expected == [200, 200]);
+
+        let mut statuses = Vec::new();
+        for credentials in [&user, &bearer] {
+            statuses.push(send(&auth, Access::Authenticated, &[("authorization", credentials)]).await.0);
+        }
+        assert_eq!(statuses, expected, "{yaml:?}");
     }
 }
 

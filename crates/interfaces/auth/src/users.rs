@@ -1,5 +1,7 @@
 //! The users file: YAML that lists users, tokens and groups with their grants.
 
+mod salvage;
+
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
 
 use super::account::{Account, AccountKind, Grant, Permission};
+use super::credentials::Credentials;
 use super::secrets::{PasswordHash, TokenHash};
 
 /// All accounts, indexed by user name and by token hash, and the grants of each group.
@@ -18,9 +21,13 @@ pub(super) struct Users {
     users: HashMap<String, User>,
     tokens: HashMap<TokenHash, Arc<Account>>,
     groups: HashMap<String, Vec<Grant>>,
+    /// The accounts whose entries in an invalid file have changed, or cannot be read.
+    suspended_users: HashSet<String>,
+    suspended_tokens: HashSet<TokenHash>,
 }
 
 /// An account that authenticates with a password.
+#[derive(Clone, PartialEq)]
 pub(super) struct User {
     pub(super) password: PasswordHash,
     pub(super) account: Arc<Account>,
@@ -36,7 +43,7 @@ impl UsersFile {
     pub(super) fn new(path: PathBuf) -> Self {
         let gauge = IntGauge::new(
             "skald_auth_file_last_reload_successful",
-            "0 while auth.file is unreadable or invalid, and its previous version applies.",
+            "0 while auth.file is unreadable or invalid, and only its unchanged accounts apply.",
         );
         Self { path, last_reload_successful: gauge.expect("the metric's name is valid") }
     }
@@ -47,8 +54,15 @@ impl UsersFile {
     }
 }
 
+/// The text of the file. One that cannot be read may revoke accounts too, so that is a content, and no error of the read.
+#[derive(PartialEq)]
+pub(super) enum Contents {
+    Text(String),
+    Unreadable(String),
+}
+
 impl FileSource for UsersFile {
-    type Files = String;
+    type Files = Contents;
     type Value = Users;
     type Error = anyhow::Error;
 
@@ -56,16 +70,28 @@ impl FileSource for UsersFile {
         "auth.file"
     }
 
-    fn read(&self) -> Result<String> {
+    fn read(&self) -> Result<Contents> {
         if self.path.is_empty() {
-            return Ok("{}".to_owned());
+            return Ok(Contents::Text("{}".to_owned()));
         }
-        std::fs::read_to_string(&self.path)
-            .map_err(|error| self.error(&anyhow!("failed to read file: {error}")))
+        Ok(match std::fs::read_to_string(&self.path) {
+            Ok(yaml) => Contents::Text(yaml),
+            Err(error) => Contents::Unreadable(error.to_string()),
+        })
     }
 
-    fn build(&self, yaml: &String) -> Result<Users> {
-        Users::parse(yaml).map_err(|reason| self.error(&reason))
+    fn build(&self, contents: &Contents) -> Result<Users> {
+        match contents {
+            Contents::Text(yaml) => Users::parse(yaml).map_err(|reason| self.error(&reason)),
+            Contents::Unreadable(error) => Err(self.error(&anyhow!("failed to read file: {error}"))),
+        }
+    }
+
+    fn degrade(&self, contents: &Contents, last_valid: &Users) -> Option<Users> {
+        Some(match contents {
+            Contents::Text(yaml) => last_valid.confirmed_by(yaml),
+            Contents::Unreadable(_) => last_valid.all_suspended(),
+        })
     }
 
     fn summary(&self, users: &Users) -> String {
@@ -121,17 +147,17 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 
 impl GrantEntry {
     /// Builds the grant. An empty list of tenants, permissions or selectors allows nothing. Such a list is not an
-    /// error, because a failed reload would keep the previous, wider grant in effect.
+    /// error, because a script that removes the last item means to revoke the access.
     fn to_grant(&self) -> Result<Grant> {
         let mut permissions = self.permissions.clone().ok_or_else(|| anyhow!("no permissions"))?;
-        if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
+        if self.tenants.is_none() && permissions.iter().any(|permission| !permission.is_for_cluster()) {
             bail!("no tenants; use \"*\" for all tenants");
         }
 
         if self.selectors.as_ref().is_some_and(Vec::is_empty) {
             // No stream is covered, so only the permissions that selectors do not limit remain.
             permissions.retain(|permission| {
-                matches!(permission, Permission::Write | Permission::Import | Permission::Operate)
+                matches!(permission, Permission::Write | Permission::Import) || permission.is_for_cluster()
             });
         }
 
@@ -254,6 +280,14 @@ impl Users {
     /// Returns the account of a token. The lookup is by hash, so its timing leaks nothing about valid tokens.
     pub(super) fn by_token(&self, token: &str) -> Option<Arc<Account>> {
         self.tokens.get(&TokenHash::from_token(token)).cloned()
+    }
+
+    pub(super) fn is_suspended(&self, credentials: &Credentials) -> bool {
+        match credentials {
+            Credentials::Basic { user, .. } => self.suspended_users.contains(user),
+            Credentials::Token(_) if self.suspended_tokens.is_empty() => false,
+            Credentials::Token(token) => self.suspended_tokens.contains(&TokenHash::from_token(token)),
+        }
     }
 
     pub(super) fn by_name(&self, name: &str) -> Option<&User> {

@@ -52,6 +52,10 @@ skald_config::with_defaults! {
         pub lbac_enabled: bool = false,
         /// Whether `/metrics` is served without authentication.
         pub metrics_open: MetricsOpen = MetricsOpen::Auto,
+        /// Allows clients without an account to create and cancel delete requests.
+        pub deletes_open: bool = true,
+        /// Allows clients without an account to use the other destructive routes.
+        pub operations_open: bool = true,
         /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
         pub per_request_limits_enabled: bool = false,
         /// Maximum memory of the regular expressions in the query of an analysis, in bytes.
@@ -85,7 +89,7 @@ pub enum HostCheck {
 /// Whether `/metrics` is served without authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetricsOpen {
-    /// Only while no request can have a label policy, because metrics reveal the streams that one hides.
+    /// Only without accounts and label policies, because metrics name tenants, and reveal the streams that a policy hides.
     #[serde(rename = "auto")]
     Auto,
     /// Always.

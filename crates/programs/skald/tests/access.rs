@@ -1,5 +1,6 @@
 //! Tests of access control against the real binary.
 
+mod anonymous;
 mod audit;
 mod deletes;
 mod labels;

@@ -98,6 +98,7 @@ pub(crate) async fn serve(
 ) -> HandlerResult {
     let action = Action::for_request(&route, request.method());
     let mut context = RequestContext::read(shared, &route, request).await?;
+    context.caller.check_destructive(&route, &context.parts.method, &context.shared.config)?;
     context.check_bounds()?;
     // The requests that an MCP tool makes are audited one by one.
     let rule_group = if route.access == Access::Rules { context.document.as_str() } else { "" };

@@ -110,7 +110,7 @@ mod tests {
         let budget = crate::body::budget::tests::budget(1 << 20);
         let (parts, mut body) = request.body(Body::from(body)).unwrap().into_parts();
         let methods = axum::routing::MethodFilter::POST;
-        let route = Route { access: Access::Read, methods, path: "/", has_mutating_get: false };
+        let route = Route::new(Access::Read, methods, "/");
         Input::read(&route, &parts, &mut body, &budget).await.map(|input| input.params).map_err(|e| e.message)
     }
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use Kind::{ChangeRules, ControlTenant, Delete, Operate, Page, Public, Push, Read};
+use Kind::{ChangeRules, ControlTenant, Delete, Operate, Page, Public, Push, Read, Scrape};
 use axum::body::Body;
 use axum::routing::MethodFilter;
 use http::{Method, Request};
@@ -26,6 +26,7 @@ enum Kind {
     Delete,
     ControlTenant,
     Operate,
+    Scrape,
 }
 
 const PUSH_PATHS: [&str; 6] = [
@@ -45,7 +46,7 @@ const READ_PATHS: &str = "
     errors records runs runs/diagnosis runs/summary curves active-queries status rejections alerts notifications searches /mcp";
 const OPERATOR_PATHS: &str = "
     /services /config /runtime_config /log_level /flush /ring /memberlist /compactor/ring /compactor/status
-    /ingester/prepare_shutdown /ingester/shutdown active-queries/all status/all /metrics /ruler/rule_groups";
+    /ingester/prepare_shutdown /ingester/shutdown active-queries/all status/all /ruler/rule_groups";
 
 fn kind(method: &Method, path: &str) -> Kind {
     let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/", "/prometheus/api/v1/"];
@@ -54,6 +55,7 @@ fn kind(method: &Method, path: &str) -> Kind {
     let is_get = matches!(*method, Method::GET | Method::HEAD);
     match name {
         "/ready" => Public,
+        "/metrics" => Scrape,
         "/" | "/explore" | "/runs/{*id}" | "/ui/{name}" | "whoami" => Page,
         "rules" | "rules/{namespace}" | "rules/{namespace}/{group}" if is_get => Read,
         "rules/{namespace}" | "rules/{namespace}/{group}" => ChangeRules,
@@ -78,9 +80,9 @@ struct Principal {
 
 const TENANTS: [&str; 4] = ["a", "b", "a|b", "_audit"];
 const ADMIN: &[Kind] = &[Delete, ControlTenant];
-const OPERATOR: &[Kind] = &[Operate, ControlTenant];
+const OPERATOR: &[Kind] = &[Operate, Scrape, ControlTenant];
 const TENANT_OWNER: &[Kind] = &[Push, Read, ChangeRules, Delete, ControlTenant];
-const EVERYTHING: &[Kind] = &[Push, Read, ChangeRules, Delete, ControlTenant, Operate];
+const EVERYTHING: &[Kind] = &[Push, Read, ChangeRules, Delete, ControlTenant, Operate, Scrape];
 
 const fn in_a(name: &'static str, grants: &'static str, allowed: &'static [Kind]) -> Principal {
     Principal { name, grants, allowed: [allowed, &[], &[], &[]] }
@@ -96,6 +98,7 @@ const PRINCIPALS: &[Principal] = &[
     in_a("admin", "tenants: [a], permissions: [admin]", ADMIN),
     in_a("owner", "tenants: [a], permissions: [read, write, admin]", TENANT_OWNER),
     in_a("restricted", "tenants: [a], permissions: [read], selectors: ['{app=\"x\"}']", &[Read]),
+    Principal { name: "prometheus", grants: "permissions: [metrics]", allowed: [&[Scrape]; 4] },
     Principal { name: "operator", grants: "permissions: [operate]", allowed: [OPERATOR; 4] },
     Principal {
         name: "root",
@@ -126,7 +129,7 @@ const PRINCIPALS: &[Principal] = &[
     },
 ];
 
-/// Builds the API with all roles enabled and the accounts in [`PRINCIPALS`], whose selectors close the metrics.
+/// Builds the API with all roles enabled and the accounts in [`PRINCIPALS`].
 fn api_with_auth() -> Api {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.yaml");

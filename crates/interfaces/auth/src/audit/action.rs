@@ -72,7 +72,7 @@ impl Action {
     /// selects a more specific action.
     pub fn for_request(route: &Route, method: &Method) -> Option<Self> {
         let path = route.path;
-        let is_get = matches!(*method, Method::GET | Method::HEAD) && !route.has_mutating_get;
+        let is_get = route.only_reads(method);
         let is_delete = method == Method::DELETE;
 
         Some(match route.access {

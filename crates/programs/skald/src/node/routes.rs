@@ -13,7 +13,7 @@ use futures::future::join_all;
 use skald_api::cluster::{Lifecycle, Members};
 use skald_api::router::{Api, build_api};
 use skald_api::{DeleteApi, Flush, HostCheck, ResultEncoder, ResultEncoderFactory};
-use skald_auth::Auth;
+use skald_auth::{Auth, Exposure};
 use skald_cluster::{Role, Topology};
 use skald_model::{ResultRows, TenantId};
 use skald_query_frontend::SearchStore;
@@ -78,15 +78,21 @@ pub(super) fn http_api(
 /// Collects the settings of the HTTP API from the sections in which Loki has them.
 fn api_config(config: &Config, address: SocketAddr) -> skald_api::Config {
     let authenticates = config.auth.is_enabled();
+    let exposure = Exposure {
+        is_loopback: address.ip().is_loopback(),
+        has_retention: config.compactor.removal.retention_enabled,
+    };
     skald_api::Config {
         // An authenticated request always acts on behalf of a tenant.
-        auth_enabled: config.auth_enabled || authenticates,
+        auth_enabled: config.is_multi_tenant(),
         no_auth_tenant: config.no_auth_tenant.clone(),
         // An import (a push from `skald import`) bypasses most tenant limits. It is denied by default when
         // tenants are identified by a header alone, because any client could then evade its limits.
         imports_allowed: authenticates || !config.auth_enabled || config.auth.imports_open,
         lbac_enabled: config.lbac.enabled,
         metrics_open: config.auth.metrics_open,
+        deletes_open: config.auth.admin_open.opens_deletes(exposure),
+        operations_open: config.auth.admin_open.opens_operations(exposure),
 
         host_check: host_check(config, address),
         allowed_hosts: config.server.http_allowed_hosts.clone(),

@@ -82,7 +82,8 @@ fn closes_metrics_that_reveal_hidden_streams_or_warns() {
         (&ACCOUNTS[..], "--set=auth.metrics_open=auto", 401, false),
         (&ACCOUNTS[..3], "--set=auth.metrics_open=false", 401, false),
         (&ACCOUNTS[..3], "--set=lbac.enabled=true", 401, false),
-        (&ACCOUNTS[..3], "--set=lbac.enabled=false", 200, false),
+        (&ACCOUNTS[..3], "--set=lbac.enabled=false", 401, false),
+        (&ACCOUNTS[..3], "--set=auth.metrics_open=true", 200, false),
     ] {
         let (_dir, mut server) = Server::with_accounts(accounts, &[setting]);
         assert_eq!(server.send_as("root", "POST", "/flush", &[], None).0, 204);
