@@ -5,12 +5,14 @@
 //!
 //! - `formats` has the keys that are known by their own shape.
 //! - `assignments` has the values that are known by their name, such as `api_key=…`.
+//! - `pem` has the private keys, which may take several lines.
 //!
 //! An inspection that finds nothing reads a bounded number of bytes, or up to the next delimiter of its kind, so
 //! the search takes linear time.
 
 mod assignments;
 mod formats;
+mod pem;
 mod values;
 
 use std::ops::Range;
@@ -19,6 +21,7 @@ use std::sync::LazyLock;
 use aho_corasick::{AhoCorasick, AhoCorasickKind, Anchored, Input, MatchKind, StartKind};
 
 use self::formats::{KEY_FORMATS, KeyFormat};
+use self::pem::PemRows;
 use crate::spans;
 
 /// Finds a credential, given a text and the position of an anchor in it.
@@ -27,7 +30,7 @@ type Locate = fn(&[u8], Range<usize>) -> Option<Range<usize>>;
 /// The anchors other than the prefixes of [`KEY_FORMATS`]. A search for more than 64 is not vectorized.
 const CONTEXT_ANCHORS: [(&str, Locate); 27] = [
     ("://", formats::url_password),
-    ("PRIVATE KEY", formats::private_key),
+    ("PRIVATE KEY", pem::private_key),
     ("wandb login", formats::wandb_login),
     ("wandb.login", formats::wandb_login),
     ("oken", assignments::locate),
@@ -88,8 +91,40 @@ fn compile(start_kind: StartKind, is_included: fn(&&str) -> bool) -> AhoCorasick
 /// assert_eq!(masked, "postgres://ada:<masked>@db/runs");
 /// ```
 pub fn mask(text: &str) -> String {
-    let mut found = find(text.as_bytes());
-    String::from_utf8_lossy(&spans::replace(text.as_bytes(), &mut found)).into_owned()
+    spans::replace_in_text(text, &mut find_in_text(text.as_bytes()))
+}
+
+/// Returns the `value` of a label or field with its credentials masked. The `name` may tell that all of it is one.
+///
+/// ```
+/// assert_eq!(skald_ingestion_rules::credentials::mask_field("db_password", "hunter2"), "<masked>");
+/// ```
+pub fn mask_field(name: &str, value: &str) -> String {
+    let mut found = find_in_text(value.as_bytes());
+    found.extend(assignments::locate_in_field(name.as_bytes(), value.as_bytes()));
+    spans::replace_in_text(value, &mut found)
+}
+
+/// Masks the credentials in consecutive `lines`, the oldest first. A credential may continue from one line to the next.
+pub fn mask_lines<'a>(lines: impl Iterator<Item = &'a mut String>) {
+    let mut search = LineSearch::default();
+    for line in lines {
+        let anchors = AnchorMap::new(line.as_bytes());
+        let mut found: Vec<_> = search.find(line.as_bytes(), &anchors, 0).collect();
+        *line = spans::replace_in_text(line, &mut found);
+    }
+}
+
+/// Like [`find`], for a text that may have been cut out of a PEM key.
+pub(crate) fn find_in_text(text: &[u8]) -> Vec<Range<usize>> {
+    let mut found = find(text);
+    let mut rows = PemRows::default();
+    let mut start = 0;
+    for row in text.split(|byte| *byte == b'\n') {
+        found.extend(rows.find(row, true).map(|span| start + span.start..start + span.end));
+        start += row.len() + 1;
+    }
+    found
 }
 
 /// Returns the positions of the credentials in `text`.
@@ -112,20 +147,45 @@ fn locate(text: &[u8], start: usize) -> Option<Range<usize>> {
     }
 }
 
+/// Finds the credentials in the lines of one stream, and remembers what a line says about the following ones.
+#[derive(Debug, Default)]
+pub(crate) struct LineSearch {
+    previous_line: PreviousLine,
+    pem: PemRows,
+}
+
+impl LineSearch {
+    /// Returns the positions of the credentials in the next `line`, which is the part of the buffer of `anchors` from `offset` on.
+    #[inline]
+    pub(crate) fn find<'a>(
+        &mut self,
+        line: &'a [u8],
+        anchors: &'a AnchorMap,
+        offset: usize,
+    ) -> impl Iterator<Item = Range<usize>> + use<'a> {
+        let has_anchor = anchors.first_in(offset..offset + line.len()).is_some();
+        let value = self.previous_line.take_value(line);
+        if has_anchor {
+            self.previous_line.set(line);
+        }
+        anchors.find(line, offset).chain(value).chain(self.pem.find(line, has_anchor))
+    }
+}
+
 /// The end of a stream's previous line, if it may be a name whose value follows, as in YAML that is logged line by line.
 #[derive(Debug, Default)]
-pub(crate) struct PreviousLine(Vec<u8>);
+struct PreviousLine(Vec<u8>);
 
 impl PreviousLine {
     const MAX_BYTES: usize = 96;
 
-    pub(crate) fn set(&mut self, line: &[u8]) {
+    fn set(&mut self, line: &[u8]) {
         self.0.extend_from_slice(&line[line.len().saturating_sub(Self::MAX_BYTES)..]);
     }
 
     /// Finds a credential in `line` that the previous line names, and forgets that line.
     #[inline]
-    pub(crate) fn take_value(&mut self, line: &[u8]) -> Option<Range<usize>> {
+    fn take_value(&mut self, line: &[u8]) -> Option<Range<usize>> {
         if self.0.is_empty() {
             return None;
         }

@@ -9,7 +9,7 @@ use skald_model::{Labels, LabelsRef, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::MASK;
-use crate::credentials::{self, AnchorMap, PreviousLine};
+use crate::credentials::{self, AnchorMap, LineSearch};
 use crate::regex_mask::RegexMask;
 use crate::reports;
 use crate::rules::{Effect, Rule, RuleSet};
@@ -51,7 +51,7 @@ pub struct Evaluator<'a> {
     has_reports: bool,
     /// The rules whose selector matches `stream`: those that discard, and then the masks.
     selected: Vec<usize>,
-    previous_line: PreviousLine,
+    credentials: LineSearch,
 }
 
 /// An entry, and which of its parts are worth searching for credentials.
@@ -91,7 +91,7 @@ impl<'a> Evaluator<'a> {
             stream: Labels::empty(),
             has_reports: false,
             selected: Vec::new(),
-            previous_line: PreviousLine::default(),
+            credentials: LineSearch::default(),
         }
     }
 
@@ -99,7 +99,7 @@ impl<'a> Evaluator<'a> {
     pub fn start_stream(&mut self, labels: &Labels) {
         let rules = self.rules;
         if self.stream != *labels {
-            self.previous_line = PreviousLine::default();
+            self.credentials = LineSearch::default();
         }
         self.stream = labels.clone();
         self.has_reports = labels.get(state_report::LABEL) == Some(state_report::LABEL_VALUE);
@@ -145,7 +145,7 @@ impl<'a> Evaluator<'a> {
                 // If the filters fail to run, masking is the safe choice.
                 Effect::MaskRegex(_) if self.passes_filters(index, entry) == Some(false) => 0,
                 Effect::MaskRegex(regex) => findings.add_matches(regex, entry),
-                Effect::MaskCredentials => findings.add_credentials(entry, &mut self.previous_line),
+                Effect::MaskCredentials => findings.add_credentials(entry, &mut self.credentials),
             };
             if bytes > 0 {
                 self.count(index, bytes);
@@ -153,7 +153,7 @@ impl<'a> Evaluator<'a> {
         }
 
         if self.has_reports {
-            findings.line = reports::confine_to_free_text(&findings.line, entry.line);
+            findings.line = reports::confine_to_strings(&findings.line, entry.line);
         }
         if findings.line.is_empty() && findings.metadata.is_empty() {
             return Outcome::Keep;
@@ -163,13 +163,16 @@ impl<'a> Evaluator<'a> {
 
     /// Returns `None` if the entry exceeds the bounds of a pipeline.
     fn passes_filters(&mut self, index: usize, entry: &Entry<'_>) -> Option<bool> {
-        let query = &self.rules[index].compiled;
+        let Rule { compiled: query, effect, .. } = &self.rules[index];
         if !query.predicate.matches(entry.line) {
             return Some(false);
         }
 
         let Some(pipeline) = &query.pipeline else { return Some(true) };
-        let task = self.pipelines[index].get_or_insert_with(|| pipeline.task());
+        let task = self.pipelines[index].get_or_insert_with(|| match effect {
+            Effect::Discard { .. } => pipeline.task().requiring_certainty(),
+            Effect::MaskRegex(_) | Effect::MaskCredentials => pipeline.task(),
+        });
         task.accepts(entry.timestamp, entry.line, &self.stream, entry.metadata).ok()
     }
 
@@ -212,14 +215,9 @@ impl Findings {
 
     /// Returns the number of bytes that it has found.
     #[inline]
-    fn add_credentials(&mut self, entry: &Entry<'_>, previous_line: &mut PreviousLine) -> usize {
-        let continued = previous_line.take_value(entry.line);
-        if entry.line_anchors.first_in(entry.line_offset..entry.line_offset + entry.line.len()).is_some() {
-            previous_line.set(entry.line);
-        }
-
+    fn add_credentials(&mut self, entry: &Entry<'_>, search: &mut LineSearch) -> usize {
         let mut bytes = 0;
-        for span in entry.line_anchors.find(entry.line, entry.line_offset).chain(continued) {
+        for span in search.find(entry.line, entry.line_anchors, entry.line_offset) {
             bytes += span.len();
             self.line.push(span);
         }

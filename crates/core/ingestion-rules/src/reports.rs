@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 
-/// The fields that identify a run or decide its status. Every other string is *free text*, also that of an unknown field.
-const FIXED_FIELDS: [&[u8]; 8] =
-    [b"level", b"id", b"state", b"platform", b"reason", b"part", b"nodes", b"down_nodes"];
+/// The values that give a report its meaning, and quote nothing. A stored report has a valid `state`.
+const KEYWORDS: [(&[u8], Option<&[u8]>); 3] =
+    [(b"state", None), (b"level", Some(b"info")), (b"level", Some(b"debug"))];
 /// The length of `\u0000`.
 const MAX_ESCAPE_BYTES: usize = 6;
 
-/// Returns what `spans` cover of the free text of `line`. A value is masked whole if a span might cut one of its escapes.
-pub(crate) fn confine_to_free_text(spans: &[Range<usize>], line: &[u8]) -> Vec<Range<usize>> {
+/// Returns what `spans` cover of the strings of `line`. A value is masked whole if a span might cut one of its escapes.
+pub(crate) fn confine_to_strings(spans: &[Range<usize>], line: &[u8]) -> Vec<Range<usize>> {
     let mut confined = Vec::new();
-    for value in free_text(line) {
+    for value in strings(line) {
         for span in spans {
             let part = span.start.max(value.start)..span.end.min(value.end);
             if !part.is_empty() {
@@ -23,8 +23,8 @@ pub(crate) fn confine_to_free_text(spans: &[Range<usize>], line: &[u8]) -> Vec<R
     confined
 }
 
-/// Returns where the free text is in the JSON object `line`. A link keeps its scheme.
-fn free_text(line: &[u8]) -> Vec<Range<usize>> {
+/// Returns where the strings are in the JSON object `line`, apart from [`KEYWORDS`] and the names of fields. A link keeps its scheme.
+fn strings(line: &[u8]) -> Vec<Range<usize>> {
     let mut values = Vec::new();
     let mut field: &[u8] = b"";
     let mut depth = 0;
@@ -38,9 +38,13 @@ fn free_text(line: &[u8]) -> Vec<Range<usize>> {
         let Some(end) = find_closing_quote(&mut bytes) else { break };
         let text = &line[position + 1..end];
         let is_name = line[end + 1..].trim_ascii_start().starts_with(b":");
-        if is_name && depth == 1 {
+        let is_fixed = if is_name && depth == 1 {
             field = text;
-        } else if !is_name && !FIXED_FIELDS.contains(&field) {
+            text.iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'_')
+        } else {
+            KEYWORDS.iter().any(|(name, value)| *name == field && value.is_none_or(|value| value == text))
+        };
+        if !is_fixed {
             let scheme =
                 ["https://", "http://"].into_iter().find(|scheme| text.starts_with(scheme.as_bytes()));
             values.push(position + 1 + scheme.map_or(0, str::len)..end);

@@ -7,6 +7,7 @@ use skald_regex::{Mode, RegexBudget};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::regex_mask::RegexMask;
+use crate::{credentials, spans};
 
 /// Each rule has counters, and each pushed stream is checked against each rule.
 const MAX_RULES: usize = 100;
@@ -15,7 +16,6 @@ const MAX_NAME_BYTES: usize = 64;
 const MAX_REGEX_BYTES: usize = 8 << 20;
 /// The name of the rule that stands for the setting `mask_credentials`.
 const CREDENTIALS_RULE: &str = "credentials";
-const ERROR_LABEL: &str = "__error__";
 
 /// The compiled rules of a tenant, in the order of their configuration. The built-in masks are the last rule.
 #[derive(Debug, Default)]
@@ -92,6 +92,18 @@ impl RuleSet {
         &self.rules
     }
 
+    /// Returns `text` without credentials, and without what any mask matches. It is for a text that quotes entries whose streams
+    /// are unknown, so the queries of the masks do not count.
+    pub fn mask_text(&self, text: &str) -> String {
+        let mut found = credentials::find_in_text(text.as_bytes());
+        for rule in &self.rules {
+            if let Effect::MaskRegex(regex) = &rule.effect {
+                regex.find(text.as_bytes(), |span| found.push(span));
+            }
+        }
+        spans::replace_in_text(text, &mut found)
+    }
+
     pub(crate) fn masks_credentials(&self) -> bool {
         self.rules.last().is_some_and(|rule| matches!(rule.effect, Effect::MaskCredentials))
     }
@@ -117,12 +129,6 @@ impl Rule {
                 &"only filters and the parsers json, logfmt, regexp and pattern are allowed; a rule does not \
                   rewrite entries",
             ));
-        }
-
-        // A filter such as `status < 400` passes the entries that it cannot evaluate, which must not be discarded for that.
-        let has_label_filter = log.stages.iter().any(|stage| matches!(stage, Stage::LabelFilter(_)));
-        if action != RuleAction::Mask && has_label_filter && !query.contains(ERROR_LABEL) {
-            return Self::new(name, &format!("{query}\n| {ERROR_LABEL}=\"\""), action, effect, budget);
         }
 
         let compiled = LogQuery::compile(&log);

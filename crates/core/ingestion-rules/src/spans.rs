@@ -26,6 +26,11 @@ pub(crate) fn replace(text: &[u8], spans: &mut [Range<usize>]) -> Vec<u8> {
     out
 }
 
+/// Like [`replace`], for a text.
+pub(crate) fn replace_in_text(text: &str, spans: &mut [Range<usize>]) -> String {
+    String::from_utf8_lossy_owned(replace(text.as_bytes(), spans))
+}
+
 /// If `span` is the number of a JSON member, returns the quote of its name, with which the object stays valid.
 fn quote_for_number<'t>(text: &'t [u8], span: &Range<usize>) -> Option<&'t [u8]> {
     let is_whole = matches!(text.get(span.end), None | Some(b',' | b'}' | b' ' | b'\n'));

@@ -125,10 +125,12 @@ fn names_what_is_wrong_with_a_rule() {
 
 #[test]
 fn keeps_entries_that_a_filter_cannot_evaluate() {
-    let rules = rule_set(&json!([{"name": "ok", "query": "{} | logfmt | status < 400", "action": "drop"}]));
-    let mut batch = batch(&[("web", 1, "status=200", ""), ("web", 2, "status=failed", "")]);
-    rules.unwrap().apply(&mut batch).unwrap();
-    assert_eq!(stored(&batch), ["2 status=failed"]);
+    for query in ["{} | logfmt | status < 400", r#"{} | logfmt | __error__="" | status < 400"#] {
+        let rules = rule_set(&json!([{"name": "ok", "query": query, "action": "drop"}]));
+        let mut batch = batch(&[("web", 1, "status=200", ""), ("web", 2, "status=failed", "")]);
+        rules.unwrap().apply(&mut batch).unwrap();
+        assert_eq!(stored(&batch), ["2 status=failed"], "{query}");
+    }
 }
 
 #[test]
@@ -141,18 +143,19 @@ fn masks_a_value_on_the_line_after_its_name() {
 }
 
 #[test]
-fn reports_lose_only_their_free_text() {
+fn reports_stay_valid_although_every_string_is_masked() {
     let rules = rule_set(&json!([
         {"name": "debug", "query": r#"{job="slurm"} |= "debug""#, "action": "drop"},
-        {"name": "numbers", "query": r#"{job="slurm"}"#, "action": "mask", "regex": r"\d+|http"},
+        {"name": "numbers", "query": r#"{job="slurm"}"#, "action": "mask", "regex": r"\d+|http|run|bug"},
     ]))
     .unwrap();
     let mut evaluator = Evaluator::new(&rules);
     evaluator.start_stream(&Labels::from_pairs([("job", "slurm"), ("stream", "run_state")]));
 
     // The markers enclose what must be masked.
-    let line = r#"{"level": "debug", "id": "4711", "state": "running", "gpus": 8, "name": "fit-«77»", "owner": "«a\u0001»",
-        "message": "no \"key\" in shard «3»", "links": {"id": "https://ray/«5»"}, "note2": ["«6»"]}"#;
+    let line = r#"{"level": "debug", "id": "«4711»", "state": "running", "gpus": 8, "part": "a «1»", "reason": "«2»",
+        "nodes": "gpu«3»", "down_nodes": "gpu«4»", "platform": "p«5»", "name": "fit-«77»", "owner": "«a\u0001»",
+        "message": "no \"key\" in shard «3»", "links": {"id«7»": "https://ray/«5»"}, "note«2»": ["«6»"]}"#;
     let masked = Vec::from_iter(line.split(['«', '»']).step_by(2)).join(MASK).into_bytes();
     assert!(skald_formats::state_report::StateReport::parse(&masked).is_ok());
     assert_eq!(

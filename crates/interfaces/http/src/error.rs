@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use skald_ingestion_rules::credentials;
 use skald_model::{Error, Kind};
 
 /// The result of a handler.
@@ -78,7 +79,10 @@ impl From<Error> for ApiError {
 }
 
 impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
+    fn into_response(mut self) -> Response {
+        // A message may quote labels or lines, and clients log it.
+        self.message = credentials::mask(&self.message);
+
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
         response.extensions_mut().insert(ErrorMessage(self.message.as_str().into()));

@@ -13,6 +13,7 @@ mod deletes;
 mod grafana;
 mod import;
 mod inputs;
+mod leaks;
 mod limits;
 mod masking;
 mod push_input;

@@ -12,13 +12,15 @@ use crate::support::poll_for;
 pub(crate) struct Webhook {
     /// The flag that makes it a server's default channel.
     pub(crate) flag: String,
+    pub(crate) url: String,
     messages: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Webhook {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let flag = format!("--notify-url=http://{}/skald", listener.local_addr().unwrap());
+        let url = format!("http://{}/skald", listener.local_addr().unwrap());
+        let flag = format!("--notify-url={url}");
         let messages = Arc::<Mutex<Vec<Value>>>::default();
 
         let received = messages.clone();
@@ -28,7 +30,12 @@ impl Webhook {
                 received.lock().extend(accept(&stream).ok());
             }
         });
-        Self { flag, messages }
+        Self { flag, url, messages }
+    }
+
+    /// Returns all messages so far, as JSON.
+    pub(crate) fn text(&self) -> String {
+        Value::from(self.messages.lock().clone()).to_string()
     }
 
     /// Waits for a message, in any format, that contains `text`.

@@ -1,5 +1,6 @@
 //! Collects the rejected entries of a push and builds the error for the client.
 
+use skald_ingestion_rules::credentials;
 use skald_model::text::truncated;
 use skald_model::{Error, Kind, Limits};
 use skald_rpc::{DiscardReason, Rejections};
@@ -28,7 +29,12 @@ pub(crate) const STATUS_OK: u16 = 200;
 const MAX_MESSAGES: usize = 10;
 
 /// Maximum message length. Messages quote labels from the client, which can be arbitrarily long.
-pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 10;
+const MAX_MESSAGE_BYTES: usize = 16 << 10;
+
+/// Cuts `message` to [`MAX_MESSAGE_BYTES`]. Credentials are masked first, because later masks could not recognize a part of one.
+pub(crate) fn bounded_message(message: &str) -> String {
+    truncated(&credentials::mask(message), MAX_MESSAGE_BYTES)
+}
 
 impl RejectionsBuilder {
     /// Rejects the push's entry at `index`, which has the size `bytes`.
@@ -47,7 +53,7 @@ impl RejectionsBuilder {
     /// Adds a message for the client. It is not formatted if there are already [`MAX_MESSAGES`].
     pub(crate) fn add_message(&mut self, message: impl FnOnce() -> String) {
         if self.messages.len() < MAX_MESSAGES {
-            self.messages.push(truncated(&message(), MAX_MESSAGE_BYTES));
+            self.messages.push(bounded_message(&message()));
         } else {
             self.omitted_messages += 1;
         }

@@ -7,13 +7,12 @@ use rustc_hash::FxHashMap;
 use skald_formats::{state_report, utf8};
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set, parse_pushed_labels};
 use skald_model::limits::PushDecoding;
-use skald_model::text::truncated;
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId, events};
 use skald_records::level::Level;
 use skald_rpc::DiscardReason;
 
 use crate::prepared_limits::PreparedLimits;
-use crate::rejections::MAX_MESSAGE_BYTES;
+use crate::rejections::bounded_message;
 
 const SERVICE_NAME: &str = "service_name";
 /// Approximates the map entry and the three allocations of a cached stream.
@@ -157,7 +156,7 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
         Ok(parsed) => parsed,
         Err(LabelTextError::TooMany(_)) => return Ok(Stream::with_too_many_labels()),
         Err(e @ LabelTextError::Syntax(_)) => {
-            return Err(Error::invalid(truncated(&format!("couldn't parse labels: {e}"), MAX_MESSAGE_BYTES)));
+            return Err(Error::invalid(bounded_message(&format!("couldn't parse labels: {e}"))));
         }
         Err(LabelTextError::Duplicate { pairs, name }) => {
             return Err(duplicate_label_error(pairs, name, limits));
@@ -207,7 +206,7 @@ fn duplicate_label_error(mut pairs: Vec<(String, String)>, name: String, limits:
     }
 
     let error = LabelTextError::Duplicate { pairs, name };
-    Error::invalid(truncated(&error.to_string(), MAX_MESSAGE_BYTES))
+    Error::invalid(bounded_message(&error.to_string()))
 }
 
 impl Stream {

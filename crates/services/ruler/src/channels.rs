@@ -63,7 +63,7 @@ struct ChannelId {
 /// The channels of all tenants.
 pub(crate) struct Channels {
     defaults: Arc<ChannelConfigs>,
-    limits: Arc<dyn TenantLimits>,
+    pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) ui: WebUi,
     metrics: ChannelMetrics,
     transport: Option<Transport>,

@@ -5,6 +5,7 @@ mod expander;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use skald_ingestion_rules::credentials;
 use skald_model::text::truncated;
 use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
 use skald_runtime::pool::{Cancellation, WorkPool};
@@ -120,7 +121,11 @@ impl Evaluator {
 
         let tags = query_tags(&rule.rule);
         match self.query_client.samples(&self.tenant, &self.policy, &rule.rule.expr, time, &tags).await {
-            Err(error) if !is_retryable(&error) => Err(error.context("rule evaluation failed")),
+            // The error of a pipeline quotes the labels of a series.
+            Err(error) if !is_retryable(&error) => {
+                Err(Error { message: credentials::mask(&error.message), ..error }
+                    .context("rule evaluation failed"))
+            }
             result => result,
         }
     }
@@ -195,7 +200,9 @@ impl Evaluator {
             }
             ResolvedQuery::Lines { count: 0, .. } => Ok(QueryResult::Lines(Arc::default())),
             ResolvedQuery::Lines { text, range, count } => {
-                let lines = query_client.lines(tenant, policy, text, *range, *count).await?;
+                let mut lines = query_client.lines(tenant, policy, text, *range, *count).await?;
+                // A template may cut a line, and the masks of the notification could not recognize a part of a credential.
+                credentials::mask_lines(lines.iter_mut().rev());
                 Ok(QueryResult::Lines(lines.iter().map(|line| truncated(line, MAX_LINE_BYTES)).collect()))
             }
         }

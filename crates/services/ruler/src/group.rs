@@ -21,7 +21,7 @@ use crate::schedule::Schedule;
 use crate::state::GroupState;
 use crate::subscription::{BUILT_IN_NAME, BUILT_IN_NAMESPACE, Subscription};
 
-pub(crate) use notify::{notification_id, without_own};
+pub(crate) use notify::{LOSS_ANNOTATION, notification_id, without_own};
 pub(crate) use run::{GroupContext, GroupRunner};
 use watchdog::Watchdog;
 

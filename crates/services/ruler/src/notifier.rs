@@ -23,6 +23,7 @@ use skald_runtime::{CancellationToken, Clock, Tasks};
 use crate::config::{AlertmanagerConfig, Config};
 use crate::memory::{Budget, pairs_bytes};
 use crate::metrics::NotificationMetrics;
+use crate::outbox::mask_credentials;
 use crate::rules::Pairs;
 use crate::schedule::MILLISECOND;
 use crate::serde_helpers::labels_to_pairs;
@@ -159,7 +160,7 @@ impl Notifier {
         results.into_iter().reduce(Result::or).unwrap_or_else(|| Err(anyhow::anyhow!("none is configured")))
     }
 
-    /// Applies external labels and relabeling. Returns `None` if that drops the alert.
+    /// Applies external labels and relabeling, and masks credentials. Returns `None` if that drops the alert.
     fn to_postable(&self, relabeling: &Relabeling, update: AlertUpdate) -> Option<PostableAlert> {
         let mut labels = labels_to_pairs(&update.labels);
         for (name, value) in &self.external.labels {
@@ -167,6 +168,11 @@ impl Notifier {
         }
         if !relabeling.apply(&mut labels) || labels.is_empty() {
             return None;
+        }
+
+        let mut annotations = update.annotations;
+        for (name, text) in labels.iter_mut().chain(&mut annotations) {
+            *text = mask_credentials(name, text);
         }
 
         let ends_at = update.ends_at;
@@ -179,7 +185,7 @@ impl Notifier {
 
         Some(PostableAlert {
             generator_url: update.link.unwrap_or_else(to_query),
-            annotations: update.annotations,
+            annotations,
             ends_at: format_time(ends_at),
             starts_at: format_time(update.starts_at),
             labels: labels.into_iter().map(|(name, value)| (ascii_name(&name), value)).collect(),

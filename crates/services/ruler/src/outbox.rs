@@ -7,9 +7,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_ingestion_rules::credentials;
 use skald_model::text::truncated;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Timestamp, ansi};
+use skald_model::{TimeRange, Timestamp, ansi};
 
 use crate::alerts::predates_delete;
 use crate::channels::ALERTMANAGER_CHANNEL;
@@ -72,6 +73,9 @@ pub(crate) struct Notification {
     /// For a subscription, the entries from which each attempt renders the text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reference: Option<Reference>,
+    /// The times of the lines that it draws on, if its reference does not say.
+    #[serde(skip)]
+    pub(crate) sources: Option<TimeRange>,
     /// A message shows the notifications with the same cause as one.
     #[serde(skip)]
     pub(crate) cause: String,
@@ -175,7 +179,7 @@ impl Outbox {
         let mut bytes = self.memory_bytes();
 
         for mut notification in notifications {
-            notification.truncate();
+            notification.sanitize();
             let needed = bytes + COPIES * notification.payload_bytes();
             if self.backlog(&notification.channel).count() >= MAX_PENDING || memory.grow_to(needed).is_err() {
                 if let Some(earlier) =
@@ -378,11 +382,20 @@ impl Notification {
         self.status == Status::Pending && self.channel == later.channel && self.rule == later.rule
     }
 
-    pub(crate) fn truncate(&mut self) {
-        for text in self.labels.values_mut().chain(self.annotations.values_mut()) {
-            *text = truncated(text, MAX_TEXT_BYTES);
+    /// Masks the credentials in its labels and annotations, and then cuts the long ones.
+    pub(crate) fn sanitize(&mut self) {
+        for (name, text) in self.labels.iter_mut().chain(&mut self.annotations) {
+            *text = truncated(&mask_credentials(name, text), MAX_TEXT_BYTES);
         }
     }
+}
+
+/// Masks the credentials in a label or annotation, whatever is stored: nobody can erase a message that has left Skald.
+pub(crate) fn mask_credentials(name: &str, text: &str) -> String {
+    // A color can split a credential, and a receiver may drop it.
+    let plain = ansi::plain_text(text);
+    let masked = credentials::mask_field(name, &plain);
+    if masked == plain { text.to_owned() } else { masked }
 }
 
 /// Keeps log text from controlling the terminal of a receiver.

@@ -1,5 +1,9 @@
 //! Bounds the length of texts.
 
+use std::ops::Range;
+
+use skald_ingestion_rules::credentials;
+
 const MAX_LINE_BYTES: usize = 32 << 10;
 const MAX_ROW_BYTES: usize = 1200;
 const HEADLINE_HEAD_CHARS: usize = 220;
@@ -18,8 +22,23 @@ pub(crate) enum Length {
 
 impl Length {
     /// Cuts the middle out of a longer `text`. Its end often has the reason, such as the exception of a traceback.
+    ///
+    /// Such a text loses its credentials first, because the masks of a notification could not recognize a part of one.
     pub(crate) fn shorten(self, text: &str) -> String {
         let text = if self == Self::Headline { text.trim() } else { text };
+        if self.middle(text).is_none() {
+            return text.to_owned();
+        }
+
+        let text = credentials::mask(text);
+        match self.middle(&text) {
+            Some(middle) => format!("{} … {}", &text[..middle.start], &text[middle.end..]),
+            None => text,
+        }
+    }
+
+    /// Returns what to cut out of `text`, if it is too long.
+    fn middle(self, text: &str) -> Option<Range<usize>> {
         let ends = |head, tail| (text.floor_char_boundary(head), text.ceil_char_boundary(text.len() - tail));
         let middle = match self {
             Self::Line => (text.len() > MAX_LINE_BYTES).then(|| ends(MAX_LINE_BYTES / 2, MAX_LINE_BYTES / 2)),
@@ -29,9 +48,6 @@ impl Length {
                 offsets.nth(HEADLINE_HEAD_CHARS).zip(offsets.nth_back(HEADLINE_TAIL_CHARS))
             }
         };
-        match middle {
-            Some((start, end)) => format!("{} … {}", &text[..start], &text[end..]),
-            None => text.to_owned(),
-        }
+        middle.map(|(start, end)| start..end)
     }
 }

@@ -143,27 +143,6 @@ fn long_url_password(text: &[u8], start: usize) -> Option<Range<usize>> {
     (text.get(end) == Some(&b'@')).then_some(colon + 1..end)
 }
 
-/// Finds the body of a PEM private key, if it is in the same text as its header.
-pub(super) fn private_key(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> {
-    const MIN_BODY_BYTES: usize = 40;
-    const LONGEST_HEADER: &str = "BEGIN ENCRYPTED ";
-
-    memmem::find(&text[anchor.start.saturating_sub(LONGEST_HEADER.len())..anchor.start], b"BEGIN ")?;
-    let rest = &text[anchor.end..];
-    let rest = rest.trim_prefix(b" BLOCK").strip_prefix(b"-----")?;
-
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=\\ \t\r\n".contains(&byte);
-    let mut lines = short_run(rest, is_part).split(u8::is_ascii_whitespace);
-    if !lines.any(|line| line.len() >= MIN_BODY_BYTES) {
-        return None;
-    }
-
-    // A final backslash escapes what follows.
-    let length = run(rest, is_part).iter().rposition(|byte| *byte != b'\\')? + 1;
-    let start = text.len() - rest.len();
-    Some(start..start + length)
-}
-
 /// Finds the key in `wandb login KEY` and `wandb.login(key=KEY)`. Elsewhere it cannot be told from a Git commit.
 pub(super) fn wandb_login(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> {
     const KEY_BYTES: usize = 40;

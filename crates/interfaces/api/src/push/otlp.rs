@@ -17,6 +17,7 @@ use skald_formats::loki::no_streams_error;
 use skald_formats::otlp::{self, Decoded, Format, PartialSuccess};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
+use skald_ingestion_rules::credentials;
 use skald_model::limits::PushDecoding;
 use skald_model::{Error, Kind, TenantId};
 
@@ -69,8 +70,15 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
     if is_strict {
         return loki_response(partial);
     }
-    let body = partial.unwrap_or_default().into_export_response(format);
+    let body = export_response(partial, format);
     Ok((StatusCode::OK, [(header::CONTENT_TYPE, format.media_type())], body).into_response())
+}
+
+/// Encodes the result of [`Export::store`]. Its message may quote attributes, and exporters log it.
+fn export_response(partial: Option<PartialSuccess>, format: Format) -> Vec<u8> {
+    let mut partial = partial.unwrap_or_default();
+    partial.error_message = credentials::mask(&partial.error_message);
+    partial.into_export_response(format)
 }
 
 /// Responds to the result of [`Export::store`] as Loki does: an empty request or any rejected record is an error.
@@ -97,7 +105,7 @@ pub(crate) async fn export_grpc(state: PushState, request: RequestContext) -> Ha
 
     let format = Format::Protobuf;
     let partial = Export { tenant, message, format, reservation }.store(&state, &request).await?;
-    Ok(grpc::response(&partial.unwrap_or_default().into_export_response(format)))
+    Ok(grpc::response(&export_response(partial, format)))
 }
 
 impl Export {

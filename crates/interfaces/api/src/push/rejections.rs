@@ -3,6 +3,8 @@
 //! [`RejectionLog::observe`] wraps each push handler and records any error response. A handler adds a [`note`] if it
 //! knows a more exact reason, or if it reports rejected records in a successful response.
 
+mod masks;
+
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -14,7 +16,6 @@ use futures::FutureExt as _;
 use http::{HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use skald_http::error::{ErrorMessage, HandlerResult, http_status};
-use skald_ingestion_rules::credentials;
 use skald_model::health::Rejection;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, TenantId, Timestamp, rfc3339};
@@ -23,6 +24,7 @@ use skald_rpc::{DiscardReason, Rejections};
 use skald_runtime::KeyedLogThrottle;
 use skald_runtime::http::PeerAddress;
 
+use self::masks::Masks;
 use crate::request::context::{Handler, RequestContext};
 
 /// The reason for a record or a request that cannot be decoded.
@@ -47,6 +49,7 @@ const MAX_USER_AGENT_BYTES: usize = 80;
 pub(crate) struct RejectionLog {
     records: Mutex<HashMap<(TenantId, &'static str), Record>>,
     throttle: KeyedLogThrottle,
+    masks: Masks,
 }
 
 struct Record {
@@ -183,10 +186,7 @@ fn add_lines(a: Option<u64>, b: Option<u64>) -> Option<u64> {
 
 impl Note {
     fn new(fault: Fault, setting: Option<&str>, example: &str) -> Self {
-        // The example is logged, and may quote a malformed record, which no ingestion rule has seen.
-        let example = credentials::mask(&example[..example.floor_char_boundary(2 * MAX_EXAMPLE_BYTES)]);
-        let example = example[..example.floor_char_boundary(MAX_EXAMPLE_BYTES)].trim_end().to_owned();
-        Self { fault, lines: None, setting: setting.map(str::to_owned), example }
+        Self { fault, lines: None, setting: setting.map(str::to_owned), example: example.to_owned() }
     }
 }
 
@@ -205,16 +205,15 @@ impl Notes {
 
 impl Sender {
     /// Returns a text such as `10.0.0.7, account agent, promtail/3.5.0`.
-    fn describe(&self) -> String {
+    fn describe(&self, mask: impl Fn(&str, usize) -> String) -> String {
         let address =
             self.address.map_or_else(|| "an unknown address".to_owned(), |address| address.0.to_string());
         let mut parts = vec![address];
         if !self.account.is_empty() {
             parts.push(format!("account {}", self.account));
         }
-        // `to_str` accepts only ASCII, so any length is a character boundary.
         if let Some(Ok(agent)) = self.user_agent.as_ref().map(HeaderValue::to_str) {
-            parts.push(credentials::mask(&agent[..agent.len().min(MAX_USER_AGENT_BYTES)]));
+            parts.push(mask(agent, MAX_USER_AGENT_BYTES));
         }
         parts.join(", ")
     }
@@ -231,6 +230,7 @@ impl RejectionLog {
 
             let log = self.clone();
             let tenant = request.tenant().ok();
+            let limits = tenant.as_ref().map(|tenant| request.shared.limits.for_tenant(tenant));
             let now = request.now;
             let sender = Sender {
                 address: request.parts.extensions.get().copied(),
@@ -244,8 +244,10 @@ impl RejectionLog {
                 if let Ok(response) = result {
                     notes.add_response(response);
                 }
-                for (reason, note) in std::mem::take(&mut *notes.0.lock()) {
-                    log.record(tenant.as_ref(), reason, note, sender.describe(), now);
+                let mask = |text: &str, max_bytes| log.masks.apply(limits.as_deref(), text, max_bytes);
+                for (reason, mut note) in std::mem::take(&mut *notes.0.lock()) {
+                    note.example = mask(&note.example, MAX_EXAMPLE_BYTES);
+                    log.record(tenant.as_ref(), reason, note, sender.describe(mask), now);
                 }
             };
             handler(request).inspect(record).boxed()

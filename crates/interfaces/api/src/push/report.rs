@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderValue, header};
 use skald_formats::loki::MalformedRecords;
 use skald_http::error::ApiError;
+use skald_ingestion_rules::credentials;
 use skald_model::push_report::{PUSH_REPORT_MEDIA_TYPE, PushReport};
 use skald_model::{Error, Push};
 use skald_rpc::Rejections;
@@ -59,7 +60,7 @@ pub(super) fn is_requested(headers: &HeaderMap) -> bool {
 
 /// Returns the response for `error`, with `report` in place of the plain-text body.
 pub(super) fn response(error: Error, report: PushReport) -> Response {
-    let report = PushReport { message: error.message.clone(), ..report };
+    let report = PushReport { message: credentials::mask(&error.message), ..report };
     let mut response = ApiError::from(error).into_response();
     if let Ok(json) = serde_json::to_vec(&report) {
         *response.body_mut() = Body::from(json);

@@ -7,6 +7,7 @@ use url::Url;
 
 use super::links::{TOOLS, plain_web_page};
 use super::message::Message;
+use crate::group::LOSS_ANNOTATION;
 use crate::outbox::Notification;
 
 const MAX_TITLE_CHARS: usize = 140;
@@ -178,10 +179,16 @@ impl Item {
             summary += &format!(", like {} more: {}", others.len(), others.join(", "));
         }
 
+        // An abridged item keeps its first line.
+        let mut headline = defuse(&summary, MAX_SUMMARY_CHARS);
+        if let Some(warning) = alike.iter().find_map(|each| each.annotations.get(LOSS_ANNOTATION)) {
+            headline += &format!(" ({})", defuse(warning, MAX_LINE_CHARS));
+        }
+
         let shown =
             |name, count| nonblank_lines(first, name).take(count).map(|line| defuse(line, MAX_LINE_CHARS));
         Self {
-            text: [defuse(&summary, MAX_SUMMARY_CHARS)]
+            text: [headline]
                 .into_iter()
                 .chain(shown("description", MAX_DESCRIPTION_LINES))
                 .chain(Some(first.help_link.clone()).filter(|link| !link.is_empty()))

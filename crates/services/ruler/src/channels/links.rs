@@ -1,5 +1,6 @@
 //! Links to the web UI, and to the pages of a run in other tools.
 
+use skald_ingestion_rules::credentials;
 use skald_model::TenantId;
 use url::{Host, Url, form_urlencoded};
 
@@ -31,7 +32,8 @@ impl WebUi {
 
     /// Returns the URL of `view`, which holds URL parameters. An empty one is the Alerts page.
     ///
-    /// The parameters are encoded anew, so whatever log text has got into them, the link leads to the web UI.
+    /// The parameters are encoded anew, so whatever log text has got into them, the link leads to the web UI. Its credentials
+    /// are masked.
     pub(crate) fn link(&self, tenant: &TenantId, view: &str) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         if self.is_multi_tenant {
@@ -39,7 +41,9 @@ impl WebUi {
         }
 
         let view = if view.is_empty() { "tab=alerts" } else { view };
-        query.extend_pairs(form_urlencoded::parse(view.as_bytes()).filter(|(name, _)| name != "tenant"));
+        for (name, value) in form_urlencoded::parse(view.as_bytes()).filter(|(name, _)| name != "tenant") {
+            query.append_pair(&name, &credentials::mask(&value));
+        }
         // An asterisk is markup in Slack.
         format!("{}/?{}", self.url.trim_end_matches('/'), query.finish().replace('*', "%2A"))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skald_model::time::TimestampExt as _;
-use skald_model::{Result, Timestamp};
+use skald_model::{Result, TimeRange, Timestamp};
 
 use crate::alerts::{AlertCandidate, predates_delete};
 use crate::evaluator::{RuleOutput, is_retryable};
@@ -62,6 +62,7 @@ pub(super) async fn refresh(
                     format!("There are matches, but they cannot be read: {}", error.message),
                 ),
             }
+            notification.sanitize();
             group.state.lock().outbox.set_summary(&notification);
             ready.push(notification);
         }
@@ -70,8 +71,25 @@ pub(super) async fn refresh(
     for gone in &references {
         withdraw(group, gone, now);
     }
-    ready.iter_mut().for_each(Notification::truncate);
+    let evaluator = ruler.evaluator(group);
+    for notification in &mut ready {
+        if let Some(range) = source_times(group, notification) {
+            ruler.context.warn_of_losses(&evaluator, range, &mut notification.annotations);
+        }
+        notification.sanitize();
+    }
     Ok(ready)
+}
+
+/// Returns the times of the lines that `notification` draws on, if any.
+fn source_times(group: &Group, notification: &Notification) -> Option<TimeRange> {
+    if let Some(reference) = notification.reference {
+        return Some(notification.sources.unwrap_or(reference.times()));
+    }
+
+    let rule = group.rules.iter().find(|rule| rule.rule.alert == notification.rule)?;
+    let active_at = notification.fired_at.minus(rule.hold_duration());
+    group.times_read(rule, active_at, notification.expanded_at.max(notification.fired_at))
 }
 
 fn withdraw(group: &Group, notification: &Notification, now: Timestamp) {

@@ -10,9 +10,10 @@ use skald_runtime::pool::MAX_INLINE_BYTES;
 use url::form_urlencoded;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Group, GroupRunner};
+use super::{Group, GroupContext, GroupRunner};
 use crate::alerts::Alert;
 use crate::compiled::CompiledRule;
+use crate::evaluator::Evaluator;
 use crate::notifier::AlertUpdate;
 use crate::outbox::Notification;
 use crate::routing::{Route, VIEW_ANNOTATION, muted_until};
@@ -28,6 +29,8 @@ const RELABELING_COST_BYTES: usize = 4096;
 
 /// Annotations with this prefix are for Skald, and are not sent.
 const OWN_PREFIX: &str = "skald_";
+/// The annotation that says that a rule has read a period with lost entries.
+pub(crate) const LOSS_ANNOTATION: &str = "loss_warning";
 /// A view with a longer query would not fit in a URL.
 const MAX_VIEW_BYTES: usize = 4096;
 
@@ -55,7 +58,7 @@ impl GroupRunner {
                 .annotations
                 .contains_key(VIEW_ANNOTATION)
                 .then(|| self.context.channels.ui.link(self.tenant(), &self.view(rule, &labels, &alert))),
-            annotations: without_own(alert.annotations),
+            annotations: self.annotations(rule, alert),
             labels,
         };
         let updates: Vec<_> = alerts.into_iter().map(to_update).collect();
@@ -71,6 +74,17 @@ impl GroupRunner {
         if let Err(error) = sending.await {
             tracing::warn!(tenant = %self.tenant(), %error, "failed to enqueue alerts");
         }
+    }
+
+    /// Returns the annotations with which `alert` goes to the Alertmanagers.
+    fn annotations(&self, rule: &CompiledRule, alert: Alert) -> Pairs {
+        let times =
+            self.group.times_read(rule, alert.active_at, alert.resolved_at.unwrap_or(alert.last_seen_at));
+        let mut annotations = without_own(alert.annotations);
+        if let Some(times) = times {
+            self.context.warn_of_losses(&self.evaluator, times, &mut annotations);
+        }
+        annotations
     }
 
     /// Adds a notification for each alert of the rule at `index` that fires at `time`, has a channel, and has none yet.
@@ -155,6 +169,31 @@ impl GroupRunner {
         let first = source.range(self.query_time(alert.active_at));
         let last = source.range(self.query_time(starts_at(alert)));
         Some(first.hull(&last))
+    }
+}
+
+impl Group {
+    /// Returns the times of the lines that the evaluations of `rule` from `first` to `last` read, if it reads any.
+    pub(crate) fn times_read(
+        &self,
+        rule: &CompiledRule,
+        first: Timestamp,
+        last: Timestamp,
+    ) -> Option<TimeRange> {
+        let start = first.minus(self.query_offset).minus(rule.lookback);
+        (!rule.lookback.is_zero()).then(|| TimeRange::inclusive(start, last.minus(self.query_offset)))
+    }
+}
+
+impl GroupContext {
+    /// Adds [`LOSS_ANNOTATION`] to `annotations` if entries in `range` may be lost.
+    pub(crate) fn warn_of_losses(&self, evaluator: &Evaluator, range: TimeRange, annotations: &mut Pairs) {
+        let grace_period = self.channels.limits.for_tenant(&evaluator.tenant).creation_grace_period;
+        let warnings = evaluator.query_client.loss_warnings(range, grace_period);
+        if !warnings.is_empty() {
+            annotations
+                .insert(LOSS_ANNOTATION.to_owned(), format!("This may be wrong: {}", warnings.join("; ")));
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use super::occurrence::entry_key;
 use super::{Mode, Occurrence, Reference, Subscription};
 use crate::channels::TOOLS;
 use crate::group::without_own;
-use crate::outbox::Notification;
+use crate::outbox::{Notification, mask_credentials};
 use crate::routing::VIEW_ANNOTATION;
 use crate::rules::Rule;
 
@@ -373,6 +373,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
             notification.annotate(name, link);
         }
     }
+    notification.sources = Some(TimeRange::inclusive(locator.first, reference.last.max(run.last.0)));
     notification.is_good_news = !event.is_incident();
     notification.view = encode(&[
         ("tab", "runs"),
@@ -400,7 +401,9 @@ fn describe_exception(exception: &Exception) -> String {
 }
 
 /// Returns the row of `text` that has the longest of the words of `filters`, or else the first, shortened around that word.
+/// Credentials are masked first, because a part of one could not be recognized.
 fn excerpt(text: &str, filters: &str) -> String {
+    let text = mask_credentials("", text);
     let lowercase = text.to_ascii_lowercase();
     let words = filters.split(|c: char| !c.is_alphanumeric()).filter(|word| word.len() > 2);
     let (_, at) = words
