@@ -10,6 +10,8 @@
 //! - [`parse_pushed_labels`] also accepts names such as `service.name`, with or without quotes, and sanitizes them.
 //! - [`parse_printed_selector`] takes all text before the operator as the name.
 
+mod collisions;
+
 use std::ops::ControlFlow;
 
 use skald_literals::strings::unescape;
@@ -19,6 +21,8 @@ use crate::error::Error;
 use crate::label_policy::LabelPolicy;
 use crate::labels::{Labels, LabelsBuilder, format_pairs, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
+
+pub use self::collisions::{SentPair, sanitize_pairs};
 
 /// An error from parsing a label set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,8 +67,7 @@ pub fn parse_label_set(text: &str, max_names: usize) -> Result<Labels, LabelText
     Ok(to_labels(&pairs))
 }
 
-/// Like [`parse_label_set`], but accepts any name, quoted or not, and [sanitizes](sanitize_name) it. If
-/// that makes two names equal, the label whose name was already valid wins.
+/// Like [`parse_label_set`], but accepts any name, quoted or not, and [sanitizes](sanitize_pairs) it.
 ///
 /// # Errors
 /// Fails like [`parse_label_set`].
@@ -72,10 +75,10 @@ pub fn parse_pushed_labels(text: &str, max_names: usize) -> Result<Labels, Label
     let mut pairs = parse_pairs(text, Parser::pushed_name, max_names)?;
     pairs.retain(|(name, value)| !name.is_empty() && !value.is_empty());
 
-    // Invalid names sort first. A later pair overwrites an earlier one, so valid names win collisions.
-    pairs.sort_by_key(|(name, _)| is_label_name(name));
-    for (name, _) in pairs.iter_mut().take_while(|(name, _)| !is_label_name(name)) {
-        *name = sanitized_name(name);
+    if pairs.iter().any(|(name, _)| !is_label_name(name)) {
+        let sent = pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        pairs = sanitize_pairs([sent]).into_iter().map(|(name, value)| (text(&name), text(value))).collect();
     }
     Ok(to_labels(&pairs))
 }
@@ -582,7 +585,7 @@ mod tests {
                 r#"{span.kind="a", "k8s.io/app"="b", 1st try = "c", ""="d"}"#,
                 r#"{k8s_io_app="b", key_1st_try="c", span_kind="a"}"#,
             ),
-            (r#"{a_b="valid", a.b="x", a~b="y"}"#, r#"{a_b="valid"}"#),
+            (r#"{a_b="valid", a.b="x", a~b="y"}"#, r#"{a_b="valid", alt2_a_b="y", alt_a_b="x"}"#),
             (r#"{größe="a", Москва="b", Казань="c"}"#, r#"{gr__e="a", Казань="c", Москва="b"}"#),
         ] {
             assert_eq!(parse_pushed_labels(text, 9).unwrap().to_string(), expected);

@@ -305,8 +305,8 @@ impl Decoder<'_> {
 
             if decoded.is_none() {
                 self.lines.truncate(line_start);
-                // End the skipped entry's metadata, which would otherwise become part of the next entry.
-                self.metadata.finish_entry();
+                // Drop the skipped entry's metadata, which would otherwise become part of the next entry.
+                self.metadata.discard_entry();
                 self.count_skipped(1, self.reader.offset() - offset);
             }
         }
@@ -461,8 +461,7 @@ impl Decoder<'_> {
 
     /// Adds an entry whose line is `self.lines[start..]`.
     fn add_entry(&mut self, timestamp: Timestamp, start: usize) -> Result<(), RecordError> {
-        let metadata = self.metadata.finish_entry();
-        self.metadata.reserve_growth(&mut self.budget)?;
+        let metadata = self.metadata.finish_entry(&mut self.budget)?;
         if self.refs.len() == self.refs.capacity() {
             // The vector is about to double.
             self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;

@@ -206,8 +206,8 @@ impl<'a> Decoder<'a> {
         malformed.add_error(&error);
         malformed.add_entries(self.streams.len(), entries, bytes);
 
-        // End the skipped entry's metadata, which would otherwise become part of the next entry.
-        self.metadata.finish_entry();
+        // Drop the skipped entry's metadata, which would otherwise become part of the next entry.
+        self.metadata.discard_entry();
         Ok(self.metadata.reserve_growth(&mut self.budget)?)
     }
 
@@ -251,8 +251,7 @@ impl<'a> Decoder<'a> {
             None => NO_TIMESTAMP,
         };
         let line = self.repair_line(line)?;
-        let metadata = self.metadata.finish_entry();
-        self.metadata.reserve_growth(&mut self.budget)?;
+        let metadata = self.metadata.finish_entry(&mut self.budget)?;
 
         self.refs.push(EntryRef {
             timestamp,

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::limits::{OtlpAction, PushDecoding};
-use skald_model::{EntryRef, Error, Kind, Labels, LabelsRef, Push, PushLabels, PushStream, Timestamp};
+use skald_model::{EntryRef, Error, Kind, Labels, Push, PushLabels, PushStream, Timestamp};
 
 use super::format::Format;
 use super::json;
@@ -25,12 +25,15 @@ use super::rules::OtlpRules;
 use super::value::{Attribute, TextWriter, Value, for_each_element, repair};
 use crate::arrival::NO_TIMESTAMP;
 use crate::budget::{BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes};
-use crate::metadata::{MetadataPacker, MetadataSpan};
+use crate::metadata::{Level, MetadataPacker, MetadataSpan};
 use crate::protobuf::{ProtobufError, WireValue, for_each_field};
 use crate::ties::separate_repetitions;
 
 /// Upper bound on the metadata capacity that is allocated in advance, in bytes.
 const MAX_PREALLOCATED_METADATA_BYTES: usize = 4 << 20;
+
+/// Joins the keys of nested maps. It becomes `_`, but tells `{"user": {"id": …}}` from an attribute `user_id`.
+const NESTING_SEPARATOR: &[u8] = b"\0";
 
 /// A decoded request.
 #[derive(Debug)]
@@ -127,9 +130,9 @@ enum Target {
 }
 
 /// What a resource or scope passes on to its records.
-struct Inherited {
-    labels: Labels,
-    metadata: Labels,
+struct Inherited<'p> {
+    labels: Level<'p>,
+    metadata: Level<'p>,
     /// The index of the stream for `labels`, once it has a record.
     stream: Option<usize>,
 }
@@ -154,7 +157,7 @@ impl Decoder<'_> {
             (2, WireValue::Varint(n)) => decoder.add_number("resource_dropped_attributes_count", n as i64),
             _ => Ok(()),
         })?;
-        let resource = self.take_inherited(LabelsRef::EMPTY, LabelsRef::EMPTY)?;
+        let resource = self.take_inherited(None)?;
 
         for_each_field(message, "ResourceLogs", |number, field| match (number, field) {
             (2, WireValue::Bytes(scope)) => {
@@ -165,7 +168,7 @@ impl Decoder<'_> {
         })
     }
 
-    fn add_scope_logs(&mut self, message: &[u8], resource: &Inherited) -> Result<(), ProtobufError> {
+    fn add_scope_logs(&mut self, message: &[u8], resource: &Inherited<'_>) -> Result<(), ProtobufError> {
         self.visit_resource_or_scope(message, "scope", |decoder, number, field| match (number, field) {
             (1, WireValue::Bytes(name)) => decoder.add_metadata("scope_name", name),
             (2, WireValue::Bytes(version)) => decoder.add_metadata("scope_version", version),
@@ -173,7 +176,7 @@ impl Decoder<'_> {
             (4, WireValue::Varint(n)) => decoder.add_number("scope_dropped_attributes_count", n as i64),
             _ => Ok(()),
         })?;
-        let mut scope = self.take_inherited(resource.labels.as_ref(), resource.metadata.as_ref())?;
+        let mut scope = self.take_inherited(Some(resource))?;
 
         for_each_field(message, "ScopeLogs", |number, field| match (number, field) {
             (2, WireValue::Bytes(record)) => {
@@ -206,14 +209,13 @@ impl Decoder<'_> {
     }
 
     /// Finishes a resource or scope, whose own pairs override those of its parent.
-    fn take_inherited(
+    fn take_inherited<'p>(
         &mut self,
-        labels: LabelsRef<'_>,
-        metadata: LabelsRef<'_>,
-    ) -> Result<Inherited, BudgetExceeded> {
+        parent: Option<&'p Inherited<'p>>,
+    ) -> Result<Inherited<'p>, BudgetExceeded> {
         Ok(Inherited {
-            labels: self.labels.take_entry(labels, &mut self.budget)?,
-            metadata: self.metadata.take_entry(metadata, &mut self.budget)?,
+            labels: self.labels.take_level(parent.map(|parent| &parent.labels), &mut self.budget)?,
+            metadata: self.metadata.take_level(parent.map(|parent| &parent.metadata), &mut self.budget)?,
             stream: None,
         })
     }
@@ -245,7 +247,7 @@ impl Decoder<'_> {
         Ok(record)
     }
 
-    fn add_record(&mut self, message: &[u8], scope: &mut Inherited) -> Result<(), ProtobufError> {
+    fn add_record(&mut self, message: &[u8], scope: &mut Inherited<'_>) -> Result<(), ProtobufError> {
         let record = self.parse_record(message)?;
 
         let line_start = self.lines.len();
@@ -253,8 +255,7 @@ impl Decoder<'_> {
 
         self.add_record_fields(&record)?;
         let MetadataSpan { start: metadata_start, len: metadata_len } =
-            self.metadata.finish_entry_over(scope.metadata.as_ref());
-        self.metadata.reserve_growth(&mut self.budget)?;
+            self.metadata.finish_entry_over(Some(&scope.metadata), &mut self.budget)?;
 
         // Loki accepts an empty record, but does not store it.
         if self.rules.decoding == PushDecoding::Strict && self.lines.len() == line_start && metadata_len == 0
@@ -278,7 +279,7 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    /// Adds the fields of a record as metadata. They override attributes of the same name.
+    /// Adds the fields of a record as metadata. They take their names from attributes that have the same.
     fn add_record_fields(&mut self, record: &Record<'_>) -> Result<(), ProtobufError> {
         self.add_number("dropped_attributes_count", record.dropped_attributes_count.into())?;
         self.add_metadata("event_name", record.event_name)?;
@@ -297,17 +298,17 @@ impl Decoder<'_> {
     }
 
     /// Returns the stream of the current record, creating it if necessary.
-    fn stream_index(&mut self, scope: &mut Inherited) -> Result<usize, BudgetExceeded> {
+    fn stream_index(&mut self, scope: &mut Inherited<'_>) -> Result<usize, BudgetExceeded> {
         if !self.labels.is_entry_empty() {
             // The record has labels of its own, so it does not share the stream of its scope.
-            let labels = self.labels.take_entry(scope.labels.as_ref(), &mut self.budget)?;
+            let labels = self.labels.take_entry(Some(&scope.labels), &mut self.budget)?;
             return self.find_or_add_stream(labels);
         }
         if let Some(index) = scope.stream {
             return Ok(index);
         }
 
-        let index = self.find_or_add_stream(scope.labels.clone())?;
+        let index = self.find_or_add_stream(scope.labels.labels.clone())?;
         scope.stream = Some(index);
         Ok(index)
     }
@@ -347,7 +348,7 @@ impl Decoder<'_> {
             let Attribute { key, value } = Attribute::parse(element)?;
             // Charging for every temporary name also bounds the time spent on copying a long `name` for each key.
             self.budget.try_reserve(name.len() + 1 + key.len())?;
-            let name = if name.is_empty() { key.to_vec() } else { [name, b"_", key].concat() };
+            let name = if name.is_empty() { key.to_vec() } else { [name, NESTING_SEPARATOR, key].concat() };
             self.add_flattened(target, &name, value, depth + 1)
         })
     }
@@ -429,10 +430,6 @@ impl Decoder<'_> {
         let records = streams.iter().map(|stream| stream.entries.len()).sum();
         if overhead_bytes(records, streams.len()) > max_overhead_bytes(message_len) {
             return Err(Error::new(Kind::TooLarge, "request has too many records for its size").into());
-        }
-
-        if let Some(name) = self.labels.conflict().or(metadata.conflict()) {
-            partial.warn(format_args!("kept only the last of the attributes whose name becomes {name}"));
         }
 
         let body = freeze(lines);

@@ -189,15 +189,34 @@ fn resource_attributes_count_against_budget_per_record() {
 }
 
 #[test]
-fn reports_attributes_that_get_one_name() {
+fn keeps_attributes_that_get_one_name() {
     let record = |second: &str| {
         let attribute = |key, value| json!({"key": key, "value": {"stringValue": value}});
         json!({"attributes": [attribute("a.b", "1"), attribute("a_b", second)]}).to_string()
     };
     check(&record("1"), r#"{} now  {a_b="1"}"#);
+    check(&record("2"), r#"{} now  {a_b="2", alt_a_b="1"}"#);
+}
 
-    let warning = "kept only the last of the attributes whose name becomes a_b";
-    check_partial(decode_json(json_request(&record("2"))), r#"{} now  {a_b="2"}"#, 0, warning);
+#[test]
+fn keeps_colliding_attributes_of_all_levels_and_of_maps() {
+    let attribute = |key, value| json!({"key": key, "value": {"stringValue": value}});
+    let map = json!({"key": "user", "value": {"kvlistValue": {"values": [attribute("id", "map")]}}});
+    let records = [
+        json!({"attributes": [map], "body": "a"}),
+        json!({"attributes": [attribute("user.id", "record")], "body": "b"}),
+        json!({"attributes": [attribute("flags", "own")], "flags": 1, "body": "c"}),
+    ];
+    let body = json!({"resourceLogs": [{
+        "resource": {"attributes": [attribute("user.id", "resource")]},
+        "scopeLogs": [{"scope": {"attributes": [attribute("user_id", "scope")]}, "logRecords": records}],
+    }]});
+    let expected = [
+        r#"{} now a {alt2_user_id="resource", alt_user_id="scope", user_id="map"}"#,
+        r#"{} now b {alt_user_id="scope", user_id="record"}"#,
+        r#"{} now c {alt_flags="own", alt_user_id="resource", flags="1", user_id="scope"}"#,
+    ];
+    check_partial(decode_json(body.to_string()), &expected.join("\n"), 0, "");
 }
 
 #[test]

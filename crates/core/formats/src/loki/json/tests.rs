@@ -262,7 +262,7 @@ fn oracle(body: &[u8]) -> Option<String> {
             for (k, v) in v.get(2).map_or(Some(&serde_json::Map::new()), Value::as_object)? {
                 packer.add(k.as_bytes(), v.as_str()?.as_bytes());
             }
-            packer.finish_entry();
+            packer.finish_entry(&mut DecodeBudget::default()).unwrap();
             let metadata = Labels::from_packed(&packer.into_packed())?;
             out.push(format!("{labels} {} {} {metadata}", time.to_string().replace(T, "T"), v[1].as_str()?));
         }

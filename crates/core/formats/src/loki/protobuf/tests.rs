@@ -81,7 +81,7 @@ fn oracle(body: &[u8]) -> Option<Normalized> {
                 utf8::replace_invalid(&e.line, &mut line);
                 let mut packer = MetadataPacker::default();
                 e.metadata.iter().for_each(|p| packer.add(&p.name, &p.value));
-                packer.finish_entry();
+                packer.finish_entry(&mut DecodeBudget::default()).unwrap();
                 Some((time, line, packer.into_packed()))
             });
             Some((s.labels, entries.collect::<Option<_>>()?))
