@@ -8,7 +8,7 @@
 //! | `timeout` | `\|= line("timeout") or field("__exception=timeout")` |
 //! | An ID such as `req-8f3a` | `\|= anywhere("req-8f3a")` |
 //! | A number, span ID or trace ID | `\|= token("4821377")` |
-//! | `code=5 -took>2s` | `\|= field("code=5") != field("took>2s")` |
+//! | `code=5 -took>2s` | `\|= field("code=5") != field("__own.took>2s")` |
 //! | `app:gate*`, if every stream has that label | `{app=~"(?i)gate.*"}` |
 
 mod compile;

@@ -42,6 +42,7 @@ use columnar::RowFields;
 pub use columnar::{ColumnFilter, Unsupported};
 pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, SampleColumn, unsupported_stage};
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
+pub use entry_filter::own::OWN_PREFIX;
 pub use entry_filter::record::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD, signature_condition};
 pub use entry_filter::{ENTRY_HASHES, HASH_FIELD, is_field_condition};
 pub(crate) use entry_filter::{EntryFilter, is_field_name};

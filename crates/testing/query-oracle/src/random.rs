@@ -545,7 +545,8 @@ impl Generator {
                 r#" {op} anywhere("{}")"#,
                 self.pick(&["u_1042", "steve", "warn", "eve", "500", "logfmt"])
             ),
-            13 | 15 | 16 => format!(r#" {op} field("{name}={}")"#, escape(&self.value(name))),
+            16 => format!(r#" {op} field("__own.{name}={}")"#, escape(&self.value(name))),
+            13 | 15 => format!(r#" {op} field("{name}={}")"#, escape(&self.value(name))),
             14 => format!(r#" {op} field("status>=404") or field("took<1s")"#),
             1 => format!(r#" |= "{text}" or "{}""#, self.known_trace()),
             2 | 3 | 17 | 18 => {

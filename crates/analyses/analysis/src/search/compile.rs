@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use skald_logql::ast::Stage;
-use skald_logql::pipeline::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD};
+use skald_logql::pipeline::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD, OWN_PREFIX};
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, LogExpr};
 use skald_model::label_text::escape_regex;
@@ -268,7 +268,8 @@ fn level_filter(choice: &Choice<'_>) -> Option<String> {
     prefers_label(choice).then(|| format!("| {DETECTED_LEVEL}{operator}{}", quote(&pattern)))
 }
 
-/// Returns clauses that all hold if and only if `expression` holds, or if it does not and `is_negated` is set.
+/// Returns clauses that all hold if and only if `expression` holds, or if it does not and `is_negated` is set. An entry
+/// that only mentions a field satisfies both the condition and its negation.
 fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>> {
     let tests = match expression {
         Expression::Not(inner) => return normal_form(inner, !is_negated),
@@ -286,9 +287,9 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
         Expression::Pattern(_) => {
             return Err(Error::invalid("a pattern cannot be in parentheses, or beside OR"));
         }
-        // Agents use `path` for the log file too.
-        Expression::Field(field) if access::FIELDS.contains(&field.name.as_str()) && field.name != "path" => {
-            return Ok(request_clauses(field, is_negated));
+        Expression::Field(field) if is_negated => return Ok(exclusion_clauses(field)),
+        Expression::Field(field) if access::FIELDS.contains(&field.name.as_str()) => {
+            return Ok(request_clauses(field));
         }
         Expression::Field(field) => field_tests(field),
     };
@@ -297,22 +298,34 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
     Ok(if is_negated { literals.map(|literal| vec![literal]).collect() } else { vec![literals.collect()] })
 }
 
-/// Lets the field of an access log decide alone if the line has it, because a client can put `status=200` into its URL.
-fn request_clauses(field: &Field, is_negated: bool) -> Vec<Clause> {
-    let name = format!("{ACCESS_PREFIX}{}", field.name);
-    let literals = field_tests(field).into_iter().map(|test| Literal { test, is_negated });
-    let (in_request, elsewhere): (Clause, Clause) = literals.partition(|literal| {
-        matches!(&literal.test, Test::Field(text) | Test::FieldRegex { name: text, .. } if text.starts_with(&name))
-    });
-    let guard =
-        Literal { test: Test::FieldRegex { name, pattern: ".+".to_owned() }, is_negated: !is_negated };
+/// Hides only the entries whose own field or record has the value, and not those that merely mention it.
+fn exclusion_clauses(field: &Field) -> Vec<Clause> {
+    let own = names(&field.name).into_iter().flat_map(|name| value_tests(&name, &field.value));
+    let own = own.chain(detected_level_test(field)).map(Test::for_own_field);
+    let overruled = request_hides_labels(field).then(|| has_request_field(field).holds());
 
-    if is_negated {
-        let guarded = elsewhere.into_iter().map(|literal| vec![literal, guard.clone()]);
-        guarded.chain(in_request.into_iter().map(|literal| vec![literal])).collect()
-    } else {
-        vec![[elsewhere, in_request.clone()].concat(), [in_request, vec![guard]].concat()]
+    let clauses = own.map(|test| [test.fails()].into_iter().chain(overruled.clone()).collect());
+    clauses.chain(record_tests(field).into_iter().map(|test| vec![test.fails()])).collect()
+}
+
+/// Lets the field of an access log decide if the line has it, because a client can put `status=200` into its URL.
+fn request_clauses(field: &Field) -> Vec<Clause> {
+    let mut decisive: Clause = record_tests(field).into_iter().map(Test::holds).collect();
+    decisive.push(has_request_field(field).fails());
+    // This test is the same for all values, or a list of them would have an exponential normal form.
+    if !request_hides_labels(field) {
+        decisive.push(Test::has_field(field.name.clone()).for_own_field().holds());
     }
+    vec![field_tests(field).into_iter().map(Test::holds).collect(), decisive]
+}
+
+/// Returns `true` if only the request counts on a line of an access log. Agents use `path` for the log file too.
+fn request_hides_labels(field: &Field) -> bool {
+    access::FIELDS.contains(&field.name.as_str()) && field.name != "path"
+}
+
+fn has_request_field(field: &Field) -> Test {
+    Test::has_field(format!("{ACCESS_PREFIX}{}", field.name))
 }
 
 /// Returns the clauses of a disjunction, given those of each alternative.
@@ -364,31 +377,42 @@ fn literal_tests(text: &str) -> Vec<Test> {
     spellings(text).into_iter().map(test).collect()
 }
 
+/// Returns the tests for any mention of `field`.
 fn field_tests(field: &Field) -> Vec<Test> {
-    let mut tests = Vec::new();
-    for name in names(&field.name).into_iter().chain(record_name(field)) {
-        match &field.value {
-            Value::Exact(value) => {
-                for value in [value.clone()].into_iter().chain(without_escapes(value)) {
-                    tests.extend(spellings(&format!("{name}={value}")).into_iter().map(Test::Field));
-                }
-            }
-            Value::Comparison(comparison) => tests.push(Test::Field(format!("{name}{comparison}"))),
-            value => tests.push(Test::FieldRegex { name, pattern: format!("(?i){}", value_pattern(value)) }),
-        }
-    }
-
-    // The level of a line that has no such field is the one that was detected on ingestion.
-    if let Value::Exact(value) = &field.value
-        && levels::is_level_name(&field.name)
-    {
-        let level = levels::spellings(&field.name, value).map_or(value.as_str(), |spellings| spellings[0]);
-        tests.push(Test::Field(format!("{DETECTED_LEVEL}={level}")));
-    }
-
+    let mut tests: Vec<_> =
+        names(&field.name).iter().flat_map(|name| value_tests(name, &field.value)).collect();
+    tests.extend(record_tests(field));
+    tests.extend(detected_level_test(field));
     tests.extend(field.as_text.iter().flat_map(|text| text_tests(text)));
     tests.dedup();
     tests
+}
+
+fn record_tests(field: &Field) -> Vec<Test> {
+    record_name(field).map_or_default(|name| value_tests(&name, &field.value))
+}
+
+fn value_tests(name: &str, value: &Value) -> Vec<Test> {
+    match value {
+        Value::Exact(value) => {
+            let values = [value.clone()].into_iter().chain(without_escapes(value));
+            values.flat_map(|value| spellings(&format!("{name}={value}"))).map(Test::Field).collect()
+        }
+        Value::Comparison(comparison) => vec![Test::Field(format!("{name}{comparison}"))],
+        value => {
+            vec![Test::FieldRegex { name: name.to_owned(), pattern: format!("(?i){}", value_pattern(value)) }]
+        }
+    }
+}
+
+/// The level of a line that has no such field is the one that was detected on ingestion.
+fn detected_level_test(field: &Field) -> Option<Test> {
+    let Value::Exact(value) = &field.value else { return None };
+    if !levels::is_level_name(&field.name) {
+        return None;
+    }
+    let level = levels::spellings(&field.name, value).map_or(value.as_str(), |spellings| spellings[0]);
+    Some(Test::Field(format!("{DETECTED_LEVEL}={level}")))
 }
 
 /// Returns the part of a record that `field` may mean.
@@ -429,6 +453,29 @@ fn line_filter(clause: &Clause, is_rewritten: bool) -> String {
 }
 
 impl Test {
+    fn has_field(name: String) -> Self {
+        Self::FieldRegex { name, pattern: ".+".to_owned() }
+    }
+
+    fn holds(self) -> Literal {
+        Literal { test: self, is_negated: false }
+    }
+
+    fn fails(self) -> Literal {
+        Literal { test: self, is_negated: true }
+    }
+
+    /// Restricts the test of a field to the entry's own field.
+    fn for_own_field(self) -> Self {
+        match self {
+            Self::Field(condition) => Self::Field(format!("{OWN_PREFIX}{condition}")),
+            Self::FieldRegex { name, pattern } => {
+                Self::FieldRegex { name: format!("{OWN_PREFIX}{name}"), pattern }
+            }
+            other => other,
+        }
+    }
+
     fn for_exception(&self) -> Option<Self> {
         match self {
             Self::Token(text) if !is_id(text) => Self::Regex(format!(r"\b{text}\b")).for_exception(),

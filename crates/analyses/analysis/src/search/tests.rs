@@ -36,14 +36,14 @@ fn translates_each_kind_of_term() {
         (r#""out of" -"a b" -cd"#, r#" |~ "(?i)out of" !~ "(?i)a b" !~ "(?i)cd""#),
         ("4bf92f35*", r#" |= anywhere("4bf92f35")"#),
         ("req-8f3a -404 -9", r#" |= anywhere("req-8f3a") != token("404") |~ "(?i)-9""#),
-        ("code!=200 took > 2s", r#" != field("code=200") |= field("took>2s")"#),
+        ("code!=200 took > 2s", r#" != field("__own.code=200") |= field("took>2s")"#),
         ("level=error", r#" |= field("level=error") or field("detected_level=error")"#),
         ("main()", r#" |~ "(?i)main\\(\\)""#),
         ("*", ""),
         ("timeout OR refused", r#" |~ "(?i)timeout" or "(?i)refused""#),
         ("a b OR c", r#" |~ "(?i)a" or "(?i)c" |~ "(?i)b" or "(?i)c""#),
         ("NOT (a OR b)", r#" !~ "(?i)a" !~ "(?i)b""#),
-        ("slow OR NOT n=1", r#" |= line("slow") or not(field("n=1"))"#),
+        ("slow OR NOT n=1", r#" |= line("slow") or not(field("__own.n=1"))"#),
         ("pod=api-*", r#" |= regex("pod", "(?i)api-.*")"#),
         ("level:WARNING", r#" | detected_level=~"(?i)warn|warning|wrn""#),
     ] {
@@ -111,13 +111,50 @@ fn sees_messages_access_logs_and_escapes() {
 }
 
 #[test]
+fn exclusion_hides_only_lines_whose_field_has_the_value() {
+    let request =
+        |target: &str| format!(r#"192.0.2.7 - - [02/Jan/2027:03:04:05 +0000] "GET {target} HTTP/1.1" 500 1"#);
+    for (text, shown, hidden) in [
+        ("-path:/healthz", &*request("/admin?path=/healthz"), &*request("/healthz?path=/admin")),
+        ("-path:/healthz", "GET /admin?path=/healthz", "method=GET path=/healthz"),
+        ("-path:/healthz", "path:/healthz2", "path:/healthz"),
+        ("-url:/health*", &request("/admin?url=/healthz"), &request("/healthz")),
+        ("NOT ip=10.0.0.1", &request("/?ip=10.0.0.1"), "ip=10.0.0.1"),
+        ("-user_agent:probe", &request("/?user_agent=probe"), &(request("/") + r#" "-" "probe""#)),
+        ("status_code!=200", &request("/?status_code=200"), "status_code=200"),
+        (
+            "-status:200",
+            r#"{"status":500,"msg":"wanted status=200"}"#,
+            r#"{"status":200,"msg":"status=500"}"#,
+        ),
+        ("-took<1s", r#"took=3s msg="limit took=5ms""#, "took=5ms"),
+        ("-(user:bot OR user:cron)", "GET /?user=bot", "user=cron"),
+        ("-level=info", "ERROR in /?level=info&detected_level=info", "level=info"),
+    ] {
+        assert!(finds(text, shown) && !finds(text, hidden), "{text}");
+    }
+}
+
+#[test]
+fn path_is_that_of_the_request_or_of_the_file() {
+    let line = r#""GET /admin?path=/healthz HTTP/1.1" 200 1"#;
+    assert!(finds("path:/admin", line) && !finds("path:/healthz", line));
+    assert!(finds("path:(/a OR /b OR /c OR /d OR /e OR /f OR /g OR /h OR /i OR /j OR /k OR /admin)", line));
+
+    let stream = Labels::from_pairs([("path", "/var/log/a")]);
+    let is_found = |text| finds_entry(text, line, &stream, LabelsRef::EMPTY);
+    assert_eq!(["path=/var/log/a", "-path=/healthz"].map(is_found), [true, true]);
+    assert_eq!(["-path=/var/log/a", "-path=/admin"].map(is_found), [false, false]);
+}
+
+#[test]
 fn stream_label_goes_into_the_selector() {
     for (text, is_universal, expected) in [
         ("app:API", true, r#"{app="api"}"#),
         ("-app:api", true, r#"{app!="api"}"#),
         ("app:(api OR w*)", true, r#"{app=~"(?i)api|w.*"}"#),
         (r#"app:"api""#, false, r#"{app=~"(?i)api|"} |= field("app=api")"#),
-        (r#"NOT app:"api""#, false, r#"{app!="api"} |= label("app") or not(field("app=api"))"#),
+        (r#"NOT app:"api""#, false, r#"{app!="api"} |= label("app") or not(field("__own.app=api"))"#),
     ] {
         let Ok(Parsed::Search(search)) = parse(text, "{}") else { panic!("{text}") };
         let label = StreamLabel { name: "app".to_owned(), values: vec!["api".to_owned()], is_universal };

@@ -4,8 +4,11 @@
 //! affects them, so a pipeline evaluates them first, and storage can prune by their text. Apart from regular
 //! expressions they ignore ASCII case, and they extract no labels.
 
+pub(super) mod own;
 pub(super) mod record;
 mod templates;
+
+use std::ops::Range;
 
 use memchr::memmem::Finder;
 use skald_literals::strings::to_bytes;
@@ -16,6 +19,7 @@ use skald_records::text_fields::{Value, is_value_end, trim_unit, value_after_nam
 use skald_regex::Regex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::own::OWN_PREFIX;
 use self::record::RecordTest;
 use super::StageError;
 use super::json_scan::{self, Kind, Visit};
@@ -61,6 +65,7 @@ enum Test {
     Line(Finder<'static>),
     LineRegex(Regex, Option<TemplateFilter>),
     Field(Box<Field>),
+    OwnField(Box<Field>),
     Record(Box<RecordTest>),
     Label(String),
     Hash(Box<Field>),
@@ -194,7 +199,9 @@ impl Operand {
     fn required_values(&self) -> Option<Vec<ValueText>> {
         let place = match &self.test {
             Test::Token(_) => ValuePlace::Token,
-            Test::Field(field) if matches!(field.condition, Condition::Equals(_)) => ValuePlace::Token,
+            Test::Field(field) | Test::OwnField(field) if matches!(field.condition, Condition::Equals(_)) => {
+                ValuePlace::Token
+            }
             _ => ValuePlace::Anywhere,
         };
         Some(
@@ -213,7 +220,7 @@ impl Operand {
                 _ if test.required.needle().is_empty() => return None,
                 _ => test.required.needle(),
             },
-            Test::Field(field) => match &field.condition {
+            Test::Field(field) | Test::OwnField(field) => match &field.condition {
                 Condition::Equals(value) => value,
                 Condition::Matches(regex) => return matched_substrings(regex),
                 Condition::Compares { .. } => return None,
@@ -250,25 +257,28 @@ impl Test {
                 Self::LineRegex(regex.clone(), TemplateFilter::new(&predicate))
             }
             EntryOperand::Field(text) => {
-                let field = Field::parse(text).ok_or_else(|| {
+                let field = Field::parse(text.trim_prefix(OWN_PREFIX)).ok_or_else(|| {
                     invalid("field() expects a condition such as status=500 or duration>2s")
                 })?;
-                Self::for_field(field)
+                Self::for_field(field, text)
             }
             EntryOperand::FieldRegex(name, regex) => {
-                let field = Field::new(name, Condition::Matches(regex.clone())).ok_or_else(|| {
+                let condition = Condition::Matches(regex.clone());
+                let field = Field::new(name.trim_prefix(OWN_PREFIX), condition).ok_or_else(|| {
                     invalid("regex() expects a name such as http.status before the expression")
                 })?;
-                Self::for_field(field)
+                Self::for_field(field, name)
             }
             EntryOperand::Not(operand) => Self::new(operand)?,
         })
     }
 
-    fn for_field(field: Field) -> Self {
+    /// `written` begins with the name of `field` as the query has it.
+    fn for_field(field: Field, written: &str) -> Self {
         match RecordTest::new(&field) {
             Some(test) => Self::Record(test.into()),
             None if field.name == HASH_FIELD.as_bytes() => Self::Hash(field.into()),
+            None if written.starts_with(OWN_PREFIX) => Self::OwnField(field.into()),
             None => Self::Field(field.into()),
         }
     }
@@ -277,10 +287,8 @@ impl Test {
     fn finds(&self, entry: &Entry<'_>) -> bool {
         let mut labels = entry.stream.iter_bytes().chain(entry.metadata.iter_bytes());
         match self {
-            Self::Field(field) => {
-                labels.any(|(name, value)| is_same_name(name, &field.name) && field.accepts(value))
-                    || field.is_in_line(entry)
-            }
+            Self::Field(field) => field.is_in_labels(entry) || field.is_in_line(entry),
+            Self::OwnField(field) => field.accepts_own(entry),
             Self::Hash(field) => field.accepts(entry.hash().to_string().as_bytes()),
             Self::Line(text) => text.find(entry.lowercase_line).is_some(),
             Self::Label(name) => entry.stream.get(name).is_some(),
@@ -363,17 +371,34 @@ impl Field {
         }
     }
 
+    #[inline]
+    fn is_in_labels(&self, entry: &Entry<'_>) -> bool {
+        let mut labels = entry.stream.iter_bytes().chain(entry.metadata.iter_bytes());
+        labels.any(|(name, value)| is_same_name(name, &self.name) && self.accepts(value))
+    }
+
+    /// Returns where the name would be in a lowercase `line`, for each occurrence of its last word.
+    #[inline]
+    fn name_candidates(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
+        let ends = self.last_word.find_iter(line).map(|start| start + self.last_word.needle().len());
+        ends.map(|end| end.saturating_sub(self.name.len())..end)
+    }
+
+    /// Returns the line to read values from. A regular expression decides for itself whether case matters.
+    #[inline]
+    fn values<'e>(&self, entry: &Entry<'e>) -> &'e [u8] {
+        if matches!(self.condition, Condition::Matches(_)) { entry.line } else { entry.lowercase_line }
+    }
+
     /// Searches the line for `name=value`, `name: value` and their quoted forms, which covers JSON, logfmt, Python's
     /// dictionaries and prose.
     fn is_in_line(&self, entry: &Entry<'_>) -> bool {
         let line = entry.lowercase_line;
-        // A regular expression decides for itself whether case matters.
-        let values = if matches!(self.condition, Condition::Matches(_)) { entry.line } else { line };
+        let values = self.values(entry);
 
         // Set if the last word occurs without the rest of the name, which may then be the key of an enclosing object.
         let mut may_be_nested = false;
-        for end in self.last_word.find_iter(line).map(|start| start + self.last_word.needle().len()) {
-            let start = end.saturating_sub(self.name.len());
+        for Range { start, end } in self.name_candidates(line) {
             if !is_same_name(&line[start..end], &self.name) {
                 may_be_nested = true;
                 continue;
@@ -389,7 +414,7 @@ impl Field {
             }
         }
 
-        may_be_nested && self.is_in_object(entry.line, &self.name)
+        may_be_nested && self.accepts_member(entry.line, &self.name) == Some(true)
     }
 
     /// Tests the value at the start of `text`, which may be quoted and is followed by the rest of the line.
@@ -413,23 +438,28 @@ impl Field {
         }
     }
 
-    /// Tests the members of a JSON object whose path is `name`, such as `http.status` or `http_status`.
-    fn is_in_object(&self, object: &[u8], name: &[u8]) -> bool {
-        let mut is_found = false;
+    /// Tests the members of a JSON object whose path is `name`, such as `http.status` or `http_status`. Returns `None` if
+    /// there are none.
+    fn accepts_member(&self, object: &[u8], name: &[u8]) -> Option<bool> {
+        let mut is_accepted = None;
         // The members before a syntax error still count.
         json_scan::for_each_pair(object, |key, value| {
             // The key must be the whole name, or the part of the name before a separator.
-            is_found = match name.split_at_checked(key.len()).filter(|(start, _)| is_same_name(key, start)) {
-                Some((_, [])) if matches!(self.condition, Condition::Matches(_)) => self.accepts(value.text),
-                Some((_, [])) => self.accepts(&value.text.to_ascii_lowercase()),
-                Some((_, [b'_' | b'.', rest @ ..])) if value.kind == Kind::Object => {
-                    self.is_in_object(value.text, rest)
+            let verdict = match name.split_at_checked(key.len()).filter(|(start, _)| is_same_name(key, start))
+            {
+                Some((_, [])) if matches!(self.condition, Condition::Matches(_)) => {
+                    Some(self.accepts(value.text))
                 }
-                _ => false,
+                Some((_, [])) => Some(self.accepts(&value.text.to_ascii_lowercase())),
+                Some((_, [b'_' | b'.', rest @ ..])) if value.kind == Kind::Object => {
+                    self.accepts_member(value.text, rest)
+                }
+                _ => None,
             };
-            if is_found { Visit::Stop } else { Visit::Continue }
+            is_accepted = verdict.or(is_accepted);
+            if is_accepted == Some(true) { Visit::Stop } else { Visit::Continue }
         });
-        is_found
+        is_accepted
     }
 }
 
@@ -560,6 +590,53 @@ mod tests {
         ] {
             assert_eq!(passes(&format!("|= field(`{condition}`)"), line), expected, "{condition} in {line}");
         }
+    }
+
+    #[test]
+    fn own_field_is_the_value_that_the_entry_has() {
+        let own = |line: &str| {
+            let is_found = passes("|= field(`__own.path=/h`)", line);
+            assert_eq!(passes("|= regex(`__own.path`, `/h`)", line), is_found, "{line}");
+            assert!(passes("|= field(`path=/h`)", line), "{line}");
+            is_found
+        };
+        for line in [
+            "url=/a,path=/h",
+            "run --path=/h",
+            "{'path': '/h'}",
+            r#"path=/h msg="from path=/a" old.path=/b"#,
+            r#"{"url":"/a?b","path":"/h","last":{"path":"/a"}}"#,
+            r#"INFO {"msg":"from path=/a","request":{"path":"/h"}}"#,
+            r#"{"log":"{\"url\":\"/a\",\"path\":\"/h\"}"}"#,
+            r#"msg="probe path=/h failed""#,
+            r#""GET /a HTTP/1.1" 200 1 path=/h"#,
+        ] {
+            assert!(own(line), "{line}");
+        }
+        for line in [
+            "GET /admin?path=/h",
+            "GET /admin?a=1,path=/h",
+            "GET /admin;path=/h",
+            "query=a&path=/h",
+            "query=path=/h",
+            "log-path=/h",
+            "path=/a expected path=/h",
+            "path=/a old.path=/h",
+            r#"msg="say \"a\" path=/h" path=/a"#,
+            r#"{"last":{"path":"/h"},"path":"/a"}"#,
+            r#"{"url":"/a?path=/h"}"#,
+            r#""GET /a HTTP/1.1" 200 1 "-" "agent path=/h""#,
+            r#"::1 - path=/h [02/Jan/2027:03:04:05 +0000] "GET /a HTTP/1.1" 200 1"#,
+        ] {
+            assert!(!own(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn metadata_but_no_stream_label_overrules_a_pair_in_the_text() {
+        assert!(passes("|= field(`__own.http_code=404`)", "http_code=200"));
+        assert!(!passes("|= field(`__own.http_code=200`)", "expected http_code=200"));
+        assert!(passes("|= field(`__own.env=test`)", "env=test"));
     }
 
     #[test]

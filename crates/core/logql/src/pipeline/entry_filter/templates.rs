@@ -15,7 +15,7 @@ use super::{Condition, Field, MAX_QUANTITY_BYTES, Operand, Test};
 impl Operand {
     /// Returns the name of the field that [`Self::match_lines`] can use.
     pub(crate) fn field_name(&self) -> Option<String> {
-        let Test::Field(field) = &self.test else { return None };
+        let (Test::Field(field) | Test::OwnField(field)) = &self.test else { return None };
         Some(crate::pipeline::sanitize(&String::from_utf8_lossy(&field.name)))
     }
 
@@ -24,7 +24,7 @@ impl Operand {
         match &self.test {
             Test::Line(_) | Test::LineRegex(..) => Some(Vec::new()),
             Test::Record(test) => Some(test.attributes().iter().map(|name| (*name).to_owned()).collect()),
-            Test::Field(_) => Some(vec![self.field_name()?]),
+            Test::Field(_) | Test::OwnField(_) => Some(vec![self.field_name()?]),
             Test::Anywhere(_) | Test::Token(_) | Test::Label(_) | Test::Hash(_) => None,
         }
     }
@@ -33,7 +33,7 @@ impl Operand {
     pub(crate) fn uses_templates(&self) -> bool {
         let text = match &self.test {
             Test::Anywhere(text) | Test::Token(text) | Test::Line(text) => text,
-            Test::Field(field) => &field.last_word,
+            Test::Field(field) | Test::OwnField(field) => &field.last_word,
             Test::LineRegex(_, filter) => return filter.is_some(),
             Test::Label(_) | Test::Record(_) => return true,
             Test::Hash(_) => return false,
@@ -52,6 +52,11 @@ impl Operand {
         let row_count = rows.last().map_or(0, |last| *last as usize + 1);
         match &self.test {
             Test::Field(field) => field.match_lines(templates, values, rows),
+            Test::OwnField(field) => field
+                .match_lines(templates, values, rows)
+                .into_iter()
+                .map(|found| found.min(Match::Maybe))
+                .collect(),
             Test::Anywhere(text) | Test::Line(text) => match_text(text, templates),
             Test::Token(text) => {
                 match_text(text, templates).into_iter().map(|found| found.min(Match::Maybe)).collect()

@@ -1,0 +1,134 @@
+//! Conditions on an entry's *own field*: the value that the entry has for a name, as opposed to text that only resembles
+//! one, such as a parameter in a URL.
+//!
+//! `field("path=/a")` finds every mention, because a search should rather show a line too many. For the same reason, an
+//! exclusion tests only the own field. The first of these that exists decides:
+//!
+//! 1. A label or structured metadata that satisfies the condition.
+//! 2. The member of a JSON line.
+//! 3. Structured metadata. Stream labels do not rule the line out, because agents use names such as `path` for the file.
+//! 4. The pairs in the text with the best [`Place`], all of which must satisfy the condition.
+//!
+//! The fields of an access log have [reserved names](super::record), so they are none of these.
+
+use skald_model::line_fields::is_same_name;
+use skald_records::access::Request;
+use skald_records::text_fields::value_after_name;
+
+use super::{Entry, Field, ends_with_word};
+
+/// What precedes a name to restrict a condition to the entry's own field.
+pub const OWN_PREFIX: &str = "__own.";
+
+/// Where a pair is in a line, from the most reliable place on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Plain,
+    /// At the end of a longer name, as `status` is in `http.status`.
+    Qualified,
+    /// Within a quoted string, such as a message.
+    Quoted,
+}
+
+/// Tracks what surrounds a position that moves through a line.
+#[derive(Default)]
+struct Scanner {
+    position: usize,
+    is_escaped: bool,
+    is_in_quotes: bool,
+    /// Whether the current item of a list has a slash.
+    is_in_path: bool,
+    /// Whether the current word has a question mark.
+    is_in_query: bool,
+}
+
+impl Field {
+    /// Returns `true` if the entry's own field satisfies the condition. That implies that `field()` finds the entry.
+    pub(super) fn accepts_own(&self, entry: &Entry<'_>) -> bool {
+        if self.is_in_labels(entry) {
+            return true;
+        }
+        if !self.is_in_line(entry) {
+            return false;
+        }
+        if let Some(is_accepted) = self.accepts_member(entry.line, &self.name) {
+            return is_accepted;
+        }
+        let is_metadata = entry.metadata.iter_bytes().any(|(name, _)| is_same_name(name, &self.name));
+        !is_metadata && self.accepts_best_pairs(entry)
+    }
+
+    fn accepts_best_pairs(&self, entry: &Entry<'_>) -> bool {
+        let line = entry.lowercase_line;
+        let request = Request::parse(entry.line);
+        let mut scanner = Scanner::default();
+        let mut best_place = None;
+        let mut are_accepted = false;
+
+        for name in self.name_candidates(line) {
+            if !is_same_name(&line[name.clone()], &self.name) || ends_with_word(&line[..name.start]) {
+                continue;
+            }
+            let Some(value) = value_after_name(&self.values(entry)[name.end..]) else { continue };
+            scanner.advance(line, name.start);
+            let Some(place) = scanner.place(&line[..name.start], &line[name.end..]) else { continue };
+            if request.as_ref().is_some_and(|request| is_from_client(request, &entry.line[name.start], place))
+            {
+                continue;
+            }
+
+            if best_place.is_none_or(|best| place < best) {
+                best_place = Some(place);
+                are_accepted = true;
+            }
+            if best_place == Some(place) && !self.accepts_start(value) {
+                are_accepted = false;
+            }
+        }
+        are_accepted
+    }
+}
+
+/// Returns `true` if a client may have written the pair that starts at `byte` into the line of its `request`.
+fn is_from_client(request: &Request<'_>, byte: &u8, place: Place) -> bool {
+    place == Place::Quoted
+        || request.fields().any(|(_, value)| value.as_ptr_range().contains(&&raw const *byte))
+}
+
+impl Scanner {
+    fn advance(&mut self, line: &[u8], position: usize) {
+        for byte in &line[self.position..position] {
+            match byte {
+                b'/' => self.is_in_path = true,
+                b'?' => self.is_in_query = true,
+                b',' | b'|' => self.is_in_path = false,
+                b'"' | b' ' | b'\t' | b'\n' => {
+                    self.is_in_path = false;
+                    self.is_in_query = false;
+                }
+                _ => {}
+            }
+            self.is_in_quotes ^= *byte == b'"' && !self.is_escaped;
+            self.is_escaped = *byte == b'\\' && !self.is_escaped;
+        }
+        self.position = position;
+    }
+
+    /// Returns the place of the name between `before` and `after`, or `None` if it is a part of a URL, of a value or of
+    /// another name.
+    fn place(&self, before: &[u8], after: &[u8]) -> Option<Place> {
+        if self.is_in_path || self.is_in_query {
+            return None;
+        }
+
+        // The quotes of a JSON key enclose only the name.
+        let is_quoted = self.is_in_quotes && !after.starts_with(b"\"");
+        match before {
+            [.., b'&' | b'=' | b'%' | b'#'] => None,
+            [.., previous, b'-'] if previous.is_ascii_alphanumeric() => None,
+            _ if is_quoted => Some(Place::Quoted),
+            [.., b'.'] => Some(Place::Qualified),
+            _ => Some(Place::Plain),
+        }
+    }
+}
