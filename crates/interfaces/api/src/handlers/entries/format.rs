@@ -4,7 +4,7 @@ use http::{HeaderMap, header};
 use skald_formats::csv;
 use skald_http::error::ApiError;
 use skald_http::params::Params;
-use skald_model::{EntryLabels, LogEntry, rfc3339};
+use skald_model::{EntryLabels, Labels, LogEntry, rfc3339};
 
 use crate::headers::header_text;
 use crate::response::json;
@@ -87,8 +87,16 @@ fn without_parameters(media_type: &str) -> &str {
 }
 
 fn write_csv_row(out: &mut Vec<u8>, entry: &LogEntry) {
+    let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
+    // As in Parquet and in Loki's responses, the fields that the query has extracted count as labels.
+    let labels = if parsed.is_empty() {
+        stream.clone()
+    } else {
+        Labels::from_pairs(stream.iter().chain(parsed.iter()))
+    };
+
     out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
-    for labels in [&entry.labels.stream, &entry.labels.structured_metadata] {
+    for labels in [&labels, structured_metadata] {
         out.push(b',');
         let mut text = Vec::new();
         json::write_labels(&mut text, labels.as_ref());
@@ -122,15 +130,19 @@ fn write_json_object(out: &mut Vec<u8>, entry: &LogEntry) {
 mod tests {
     use std::sync::Arc;
 
-    use skald_model::{EntryHash, Labels, StreamId};
+    use skald_model::{EntryHash, StreamId};
 
     use super::*;
 
     fn encode(format: Format, line: &str) -> String {
+        encode_with(format, line, Labels::empty())
+    }
+
+    fn encode_with(format: Format, line: &str, parsed: Labels) -> String {
         let labels = EntryLabels {
             stream: Labels::from_pairs([("app", "a")]),
             structured_metadata: Labels::from_pairs([("trace", "1")]),
-            parsed: Labels::empty(),
+            parsed,
         };
         let entry = LogEntry {
             timestamp: 1_000_000_001,
@@ -158,6 +170,13 @@ mod tests {
             "1970-01-01T00:00:01.000000001Z,\"{\"\"app\"\":\"\"a\"\"}\",\"{\"\"trace\"\":\"\"1\"\"}\",\"a \"\"b\"\"\"\n"
         );
         assert!(encode(Format::Csv, "plain").ends_with(",plain\n"));
+    }
+
+    #[test]
+    fn csv_has_the_extracted_fields_among_the_labels() {
+        let row = encode_with(Format::Csv, "x", Labels::from_pairs([("customer", "acme"), ("amount", "5")]));
+        let labels = r#"Z,"{""amount"":""5"",""app"":""a"",""customer"":""acme""}","#;
+        assert!(row.contains(labels), "{row}");
     }
 
     #[test]
