@@ -1,5 +1,7 @@
 //! Ruler configuration. Setting names follow Loki where an equivalent exists.
 
+mod tenancy;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +13,8 @@ use skald_relabel::{RelabelConfig, Relabeling};
 use skald_secret::{Secret, SecretUrl};
 
 use crate::channels::{ChannelConfig, DEFAULT_CHANNEL, validate_channels};
+
+pub(crate) use self::tenancy::Tenancy;
 
 skald_config::with_defaults! {
     /// The `ruler` section.
@@ -97,6 +101,8 @@ impl Config {
         if self.max_concurrent == 0 || self.memory_budget == 0 {
             bail!("ruler.max_concurrent and ruler.memory_budget must be greater than 0");
         }
+
+        Tenancy::validate(&self.kubernetes.namespaces)?;
 
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
         validate_relabeling("alert_relabel_configs", alert_relabel_configs)?;
@@ -216,6 +222,11 @@ pub struct KubernetesConfig {
     ///
     /// Default: same as `no_auth_tenant`.
     pub tenant: String,
+    /// For each tenant, the Kubernetes namespaces (regular expressions) whose resources may run in it. Those under `"*"`
+    /// may name any tenant.
+    ///
+    /// Default: only `tenant`, for all namespaces, or for the ruler's own if the server has accounts.
+    pub namespaces: BTreeMap<String, Vec<String>>,
     /// Kubeconfig file for connecting to the API server. Not needed in a pod. Supports `exec` credential plugins, as
     /// used by EKS and GKE.
     pub kubeconfig: PathBuf,

@@ -20,6 +20,7 @@ use skald_model::TenantId;
 use skald_runtime::Clock;
 
 use super::{NamespaceError, NamespaceRules};
+use crate::config::{KubernetesConfig, Tenancy};
 use crate::rules::parse_spec;
 
 /// A custom resource kind that contains rules.
@@ -72,8 +73,7 @@ pub struct KubernetesRuleWatcher {
     client: Client,
     clock: Arc<dyn Clock>,
     label_selector: String,
-    /// The tenant of objects that do not specify one.
-    default_tenant: TenantId,
+    tenancy: Tenancy,
     objects: Mutex<BTreeMap<ObjectKey, CachedObject>>,
 }
 
@@ -140,16 +140,22 @@ impl Object for RuleObject {
 }
 
 impl KubernetesRuleWatcher {
-    /// Creates a watcher for the objects that match `label_selector`. Objects that specify no tenant belong
-    /// to `default_tenant`.
+    /// Creates a watcher for the objects that `config` selects. `default_tenant` stands for its `tenant`.
+    ///
+    /// # Errors
+    /// Fails if `config.namespaces` is invalid.
     pub fn new(
         client: Client,
         clock: Arc<dyn Clock>,
-        label_selector: &str,
+        config: &KubernetesConfig,
         default_tenant: TenantId,
-    ) -> Self {
-        let label_selector = label_selector.to_owned();
-        Self { client, clock, label_selector, default_tenant, objects: Mutex::default() }
+        has_accounts: bool,
+    ) -> anyhow::Result<Self> {
+        // With accounts, nobody reads logs without a grant, and creating an object in some namespace is none.
+        let only_namespace = has_accounts.then(|| client.default_namespace());
+        let tenancy = Tenancy::new(default_tenant, &config.namespaces, only_namespace)?;
+        let label_selector = config.rule_selector.clone();
+        Ok(Self { client, clock, label_selector, tenancy, objects: Mutex::default() })
     }
 
     /// Watches all kinds until the future is dropped. Calls `on_change` for each tenant whose rules change.
@@ -236,23 +242,15 @@ impl KubernetesRuleWatcher {
     fn parse(&self, object: &RuleObject) -> CachedObject {
         match self.tenant(object) {
             Ok(tenant) => CachedObject { tenant, rules: object.parse_rules() },
-            Err(error) => CachedObject { tenant: self.default_tenant.clone(), rules: Err(error) },
+            Err(error) => CachedObject { tenant: self.tenancy.default_tenant().clone(), rules: Err(error) },
         }
     }
 
     /// Returns the object's tenant without parsing its rules, because an invalid object must stay with its tenant.
     fn tenant(&self, object: &RuleObject) -> Result<TenantId, NamespaceError> {
         let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
-        let Some(declared) = object.spec["tenantID"].as_str().or(annotated) else {
-            return Ok(self.default_tenant.clone());
-        };
-
-        let tenant = TenantId::new(declared).map_err(NamespaceError::new)?;
-        // Whoever may create an object could otherwise read the audit log through its alerts.
-        if tenant.is_audit() {
-            return Err(NamespaceError::new(format!("the tenant {tenant} cannot have rules")));
-        }
-        Ok(tenant)
+        let declared = object.spec["tenantID"].as_str().or(annotated);
+        self.tenancy.resolve(&object.metadata.namespace, declared).map_err(NamespaceError::new)
     }
 
     /// Returns the tenant of each object.
@@ -277,8 +275,13 @@ mod tests {
     use super::*;
     use crate::store::{AllRules, LocalRuleStore};
 
-    fn client(server: &TestServer) -> kube::Client {
-        kube::Config::new(server.url().parse().unwrap()).try_into().unwrap()
+    /// Returns a watcher whose default tenant is `fake`, and that lets the namespace `logging` use the tenant `team`.
+    fn watcher(server: &TestServer) -> KubernetesRuleWatcher {
+        let client = kube::Config::new(server.url().parse().unwrap()).try_into().unwrap();
+        let namespaces = [("team".to_owned(), vec!["logging".to_owned()])].into();
+        let config = KubernetesConfig { namespaces, ..KubernetesConfig::default() };
+        let tenant = TenantId::new("fake").unwrap();
+        KubernetesRuleWatcher::new(client, Arc::new(SystemClock), &config, tenant, false).unwrap()
     }
 
     fn object(name: &str, expr: &str) -> Value {
@@ -291,8 +294,7 @@ mod tests {
     #[tokio::test]
     async fn loads_logql_groups_of_unlabeled_prometheus_rule() {
         let server = TestServer::start().await;
-        let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant);
+        let kubernetes = watcher(&server);
         let groups_after = async |exprs: &[&str]| {
             let group = |expr| json!({ "name": expr, "rules": [{ "alert": "A", "expr": expr }] });
             let groups: Vec<_> = exprs.iter().map(group).collect();
@@ -308,8 +310,7 @@ mod tests {
     #[tokio::test]
     async fn invalid_objects_keep_their_tenant_and_their_own_namespace() {
         let server = TestServer::start().await;
-        let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant);
+        let kubernetes = watcher(&server);
         let mut invalid = object("one", "up == 0");
         invalid["spec"]["tenantID"] = json!("team");
         for kind in &KINDS {
@@ -321,6 +322,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn refuses_a_tenant_that_is_not_configured_for_the_namespace() {
+        let server = TestServer::start().await;
+        let kubernetes = watcher(&server);
+        let mut annotated = object("one", "count_over_time({a=\"b\"}[5m]) > 0");
+        annotated["metadata"]["namespace"] = json!("web");
+        let mut with_id = annotated.clone();
+        annotated["metadata"]["annotations"] = json!({ TENANT_ANNOTATION: "team" });
+        with_id["spec"]["tenantID"] = json!("team");
+
+        kubernetes.apply(&KINDS[0], serde_json::from_value(annotated).unwrap()).await;
+        kubernetes.apply(&KINDS[1], serde_json::from_value(with_id).unwrap()).await;
+        assert!(kubernetes.namespaces(&TenantId::new("team").unwrap()).is_empty());
+        let reported = kubernetes.namespaces(&TenantId::new("fake").unwrap());
+        assert_eq!(Vec::from_iter(reported.iter().map(|(_, rules)| rules.is_err())), [true, true]);
+        let message = server.find("/events/")[0]["message"].to_string();
+        assert!(message.contains("ruler.kubernetes.namespaces"), "{message}");
+    }
+
+    #[tokio::test]
     async fn tracks_object_lifecycle_and_reports_invalid_rules() {
         let server = TestServer::start().await;
         let kind = &KINDS[1];
@@ -328,9 +348,7 @@ mod tests {
         let valid_expr = "count_over_time({a=\"b\"}[5m]) > 0";
         server.apply(&api, kind.plural, object("one", valid_expr));
         let tenant = TenantId::new("fake").unwrap();
-        let kubernetes =
-            KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant.clone());
-        let kubernetes = Arc::new(kubernetes);
+        let kubernetes = Arc::new(watcher(&server));
         let store = Arc::new(LocalRuleStore::new("/none".into(), None));
         let rules = AllRules { store, kubernetes: Some(kubernetes.clone()), accounts: None };
         // Drive the watch manually, so that each change is applied before it is asserted on.

@@ -78,7 +78,7 @@ pub(super) async fn create(
         ownership: Ownership::new(context.topology.clone(), Role::Ruler, name.to_owned()),
         query_client: Arc::new(FrontendQueryClient::new(context.topology.clone())),
         rules: open_rule_store(storage, only_tenant, context).await?,
-        kubernetes: open_kubernetes_rules(&config.kubernetes, no_auth_tenant, context)?,
+        kubernetes: open_kubernetes_rules(&config.kubernetes, no_auth_tenant, accounts.is_some(), context)?,
         state_storage: context.catalog.store().clone(),
         deletes: Some(context.deletes.clone()),
         accounts: accounts.map(|accounts| accounts as Arc<dyn Accounts>),
@@ -155,6 +155,7 @@ impl RunningRole for Ruler {
 fn open_kubernetes_rules(
     config: &KubernetesConfig,
     no_auth_tenant: &str,
+    has_accounts: bool,
     context: &NodeContext,
 ) -> Result<Option<Arc<KubernetesRuleWatcher>>> {
     if !config.enabled {
@@ -165,7 +166,7 @@ fn open_kubernetes_rules(
     let has_kubeconfig = !config.kubeconfig.is_empty();
     let kubeconfig = has_kubeconfig.then_some(config.kubeconfig.as_path());
     let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
-    let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), &config.rule_selector, tenant);
+    let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), config, tenant, has_accounts)?;
     Ok(Some(Arc::new(watcher)))
 }
 
