@@ -96,7 +96,7 @@ class Site:
 
         self.flush_failure()
         assert request(f"{self.skald.url}/loki/api/v1/rules/test", json.dumps(RULES)).status == 202
-        sync = [self.binary, "rules", "sync", "--keep-others", DEPLOY / "rules/optional/heartbeat.yaml", "--addr", self.skald.url]
+        sync = [self.binary, "rules", "sync", DEPLOY / "rules/optional/heartbeat.yaml", "--addr", self.skald.url]
         subprocess.run(sync, check=True, capture_output=True)
         self.wait("the alerts on logs", lambda: LOG_ALERTS <= self.delivered(), 4)
         self.began = time.monotonic()

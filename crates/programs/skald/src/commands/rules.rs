@@ -48,7 +48,7 @@ pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
 
 fn check(args: &RuleFiles) -> Result<ExitCode> {
     for path in &args.files {
-        files::read_groups(path)?;
+        files::read_file(path)?;
         skald_cli::write_stdout(&format!("{}: valid\n", path.display()));
     }
     Ok(ExitCode::SUCCESS)

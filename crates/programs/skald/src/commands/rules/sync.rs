@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use skald_rpc::rules::PERSONAL_NAMESPACE;
 use skald_ruler::rules::{Pairs, Rule, RuleGroup, to_yaml};
 
 use super::RuleFiles;
-use super::files::{NamespacedGroup, read_groups};
+use super::files::{NamespacedGroup, read_file};
 
 /// The ruler loads new rules in the background. This is how often and how long the command waits for that.
 const LOAD_CHECKS: usize = 20;
@@ -25,8 +25,11 @@ const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Args {
     #[command(flatten)]
     files: RuleFiles,
-    /// Keep namespaces that are not in any file, instead of deleting them
+    /// Also delete the namespaces that no file names, except the one of "Notify me"
     #[arg(long)]
+    delete_others: bool,
+    /// Keep the namespaces that no file names, which is the default
+    #[arg(long, conflicts_with = "delete_others")]
     keep_others: bool,
     /// Exit with 1 if there are differences
     #[arg(long)]
@@ -75,19 +78,25 @@ struct Change<'g> {
 
 pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
     let mut desired = Groups::new();
+    let mut namespaces = BTreeSet::new();
     for path in &args.files.files {
-        for NamespacedGroup { namespace, group } in read_groups(path)? {
+        let file = read_file(path)?;
+        namespaces.extend(file.namespaces);
+        for NamespacedGroup { namespace, group } in file.groups {
             desired.insert(GroupId { namespace, name: group.name.clone() }, group);
         }
     }
+    ensure!(
+        !args.delete_others || !desired.is_empty(),
+        "the files have no rule group, so --delete-others would delete all rules"
+    );
 
     let client = Session::new(&args.connection)?.client;
     let current = fetch_groups(&client).await?;
 
-    let namespaces: BTreeSet<_> = desired.keys().map(|id| &id.namespace).collect();
     // No file is expected to have the rules that people have made in the web UI.
     let is_managed = |namespace: &String| {
-        namespaces.contains(namespace) || (!args.keep_others && namespace != PERSONAL_NAMESPACE)
+        namespaces.contains(namespace) || (args.delete_others && namespace != PERSONAL_NAMESPACE)
     };
     let changes = diff_groups(&current, &desired, is_managed);
     for change in &changes {
