@@ -16,6 +16,7 @@ x-skald: &skald
   restart: unless-stopped
   volumes:
     - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
+    - metrics-token:/run/skald-metrics:ro
   healthcheck:
     test: ["CMD", "/usr/bin/skald", "health"]
     interval: 2s
@@ -25,6 +26,8 @@ x-skald: &skald
   depends_on:
     s3:
       condition: service_healthy
+    metrics-token:
+      condition: service_completed_successfully
 
 x-store-keys: &store-keys
   AWS_ACCESS_KEY_ID: skald
@@ -64,6 +67,7 @@ services:
       SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE: zone-a
     volumes:
       - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
+      - metrics-token:/run/skald-metrics:ro
       - ingester-a:/var/lib/skald
     # Ingesters flush in-memory entries on shutdown.
     stop_grace_period: 5m
@@ -77,6 +81,7 @@ services:
       SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE: zone-b
     volumes:
       - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
+      - metrics-token:/run/skald-metrics:ro
       - ingester-b:/var/lib/skald
 
   ingester-c:
@@ -88,6 +93,7 @@ services:
       SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE: zone-c
     volumes:
       - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
+      - metrics-token:/run/skald-metrics:ro
       - ingester-c:/var/lib/skald
 
   querier:
@@ -133,12 +139,26 @@ services:
       rules:
         condition: service_completed_successfully
 
+  # Generates the token with which Prometheus reads /metrics, once, and exits.
+  metrics-token:
+    image: nginxinc/nginx-unprivileged:1.28-alpine
+    attach: false
+    # A new volume is owned by root.
+    user: "0:0"
+    entrypoint:
+      - sh
+      - -c
+      - test -s /run/skald-metrics/token || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' >/run/skald-metrics/token
+    network_mode: none
+    volumes:
+      - metrics-token:/run/skald-metrics
+
   # Loads the rules in deploy/rules and exits. Other rule namespaces are left unchanged.
   rules:
     image: skald
     pull_policy: never
     attach: false
-    command: [rules, sync, --keep-others, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/runs.yaml]
+    command: [rules, sync, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/runs.yaml]
     restart: on-failure
     environment:
       SKALD_ADDR: http://query-frontend:3100
@@ -241,6 +261,10 @@ services:
     volumes:
       - ./deploy/docker/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
       - ./deploy/prometheus/skald.yaml:/etc/prometheus/alerts.yaml:ro
+      - metrics-token:/run/skald-metrics:ro
+    depends_on:
+      metrics-token:
+        condition: service_completed_successfully
 
   # Distributed SQL on the same bucket: docker compose exec trino trino --catalog delta --schema skald
   trino:
@@ -282,5 +306,6 @@ volumes:
   ingester-b:
   ingester-c:
   collector:
+  metrics-token:
   objects:
   store-socket:

@@ -13,6 +13,8 @@ services:
       args: [SKALD_BASE_IMAGE]
     restart: unless-stopped
     environment:
+      # The ports are published only on loopback, so clients may delete logs without an account.
+      SKALD_AUTH__ADMIN_OPEN: "true"
       SKALD_COMMON__STORAGE__S3__ENDPOINT: http://s3:8333
       SKALD_COMMON__STORAGE__S3__BUCKETNAMES: skald
       SKALD_COMMON__STORAGE__S3__REGION: us-east-1

@@ -6,6 +6,8 @@ rule_files: [alerts.yaml]
 
 scrape_configs:
   - job_name: skald
+    # Skald asks for the token only if it has accounts.
+    authorization: {credentials_file: /run/skald-metrics/token}
     static_configs:
       - targets:
           - query-frontend:3100
@@ -21,3 +23,6 @@ scrape_configs:
   - job_name: collector
     static_configs:
       - targets: [collector:9080]
+  - job_name: object-store
+    static_configs:
+      - targets: [s3:8333]

@@ -106,6 +106,15 @@ spec:
       for: 1h
       labels:
         severity: warning
+    - alert: SkaldIngestersMissing
+      annotations:
+        runbook: docs/runbooks.md#skaldingestersmissing
+        summary: Too few ingesters are running, so new entries have less redundancy
+          than configured
+      expr: max by (namespace) (skald_health_finding{fault="ingesters_missing"})
+      for: 10m
+      labels:
+        severity: critical
     - alert: SkaldMemberStandingDown
       annotations:
         runbook: docs/runbooks.md#skaldmemberstandingdown
@@ -151,6 +160,24 @@ spec:
         sum by (namespace, tenant, reason) (rate(loki_discarded_samples_total{reason!~"rate_limited|per_stream_rate_limit"}[5m])) > 0
           and on (namespace) max_over_time(skald_health_finding{fault=~"rate_limited|pushes_rejected"}[5m])
       for: 15m
+      labels:
+        severity: warning
+    - alert: SkaldPushesUnauthorized
+      annotations:
+        runbook: docs/runbooks.md#skaldpushesunauthorized
+        summary: Pushes keep getting 401 or 403, so their logs are not stored; run skald
+          status for the sender
+      expr: max by (namespace) (max_over_time(skald_health_finding{fault="pushes_unauthorized"}[5m]))
+      for: 15m
+      labels:
+        severity: warning
+    - alert: SkaldRemoteWriteFailing
+      annotations:
+        runbook: docs/runbooks.md#skaldremotewritefailing
+        summary: The samples of recording rules do not reach their endpoint; run skald
+          status for the error
+      expr: max by (namespace) (skald_health_finding{fault="remote_write_failing"})
+      for: 10m
       labels:
         severity: warning
     - alert: SkaldProcessDown
@@ -248,9 +275,11 @@ spec:
     - alert: SkaldRulesNotLoaded
       annotations:
         runbook: docs/runbooks.md#skaldrulesnotloaded
-        summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
+        summary: '{{ or $labels.job "Skald" }}: some rules cannot be loaded, and may
+          not be evaluated'
       expr: |
-        min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+        (min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+          or on (namespace) max by (namespace) (skald_health_finding{fault="rules_not_loaded"}))
           unless on (namespace) namespace:skald_outage:max5m == 1
           unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
       for: 10m
@@ -315,6 +344,15 @@ spec:
       for: 5m
       labels:
         severity: warning
+    - alert: SkaldEntriesLost
+      annotations:
+        runbook: docs/runbooks.md#skaldentrieslost
+        summary: Acknowledged entries may have been lost with a write-ahead log; run
+          skald status for the period
+      expr: max by (namespace) (skald_health_finding{fault="entries_lost"})
+      for: 3m
+      labels:
+        severity: critical
     - alert: SkaldRulesMissed
       annotations:
         runbook: docs/runbooks.md#skaldrulesmissed

@@ -78,6 +78,10 @@ spec:
         - podSelector:
             matchLabels:
               skald/member: loki
+        # For the usage of the volume, at /metrics.
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
       ports:
         - port: s3
 
@@ -143,7 +147,7 @@ stringData:
 
 ---
 # Source: skald/templates/keys.yaml
-# The Job below fills in random keys, once. They stay secret and stable even if these manifests are committed.
+# The Job fills in random keys, once. They stay secret and stable even if these manifests are committed.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -346,6 +350,8 @@ metadata:
     skald/volumes: '{"loki":"data-loki-0","loki-object-store":"data-loki-object-store-0"}'
 data:
   loki.yaml: |
+    auth:
+      admin_open: false
     auth_enabled: false
     common:
       bootstrap_member: loki-0
@@ -2249,6 +2255,36 @@ data:
               "instant": true
             },
             {
+              "refId": "V",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"ingesters_missing\"})",
+              "legendFormat": "Too few ingesters are running",
+              "instant": true
+            },
+            {
+              "refId": "W",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"entries_lost\"})",
+              "legendFormat": "Acknowledged entries may be lost",
+              "instant": true
+            },
+            {
+              "refId": "X",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rules_not_loaded\"})",
+              "legendFormat": "Rules cannot be loaded",
+              "instant": true
+            },
+            {
+              "refId": "Y",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"remote_write_failing\"})",
+              "legendFormat": "Remote write fails",
+              "instant": true
+            },
+            {
+              "refId": "Z",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_unauthorized\"})",
+              "legendFormat": "Pushes get 401 or 403",
+              "instant": true
+            },
+            {
               "refId": "Q",
               "expr": "max(skald_health_findings{job=~\"$job\"}) == 0",
               "legendFormat": "Healthy",
@@ -3938,7 +3974,7 @@ metadata:
     app.kubernetes.io/name: skald
 data:
   nginx.conf: |
-    # Exposes the S3 port of SeaweedFS, and nothing else.
+    # Exposes the S3 port of SeaweedFS and the usage of its volume, and nothing else.
     pid /tmp/nginx.pid;
     error_log stderr warn;
   
@@ -3964,6 +4000,12 @@ data:
             client_max_body_size 0;
   
             location = /live { return 200; }
+  
+            # start.sh writes this file.
+            location = /metrics {
+                default_type "text/plain; version=0.0.4";
+                alias /run/object-store/metrics;
+            }
   
             location / {
                 proxy_pass http://s3;
@@ -4005,6 +4047,20 @@ data:
         done
     }
     prepare &
+  
+    # The metrics have the names of Skald's own, so the alert SkaldDiskFilling also covers this volume.
+    report_usage() {
+        metrics=/run/object-store/metrics
+        while :; do
+            df -Pk /data | tail -n 1 | {
+                read -r _ _ used available _
+                echo "loki_storage_bytes_used $((used * 1024))"
+                echo "loki_storage_bytes_total $(((used + available) * 1024))"
+            } >$metrics.new && chmod 644 $metrics.new && mv $metrics.new $metrics
+            sleep 30
+        done
+    }
+    report_usage &
   
     exec weed server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 \
         -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 -volume.preStopSeconds=0 \
@@ -4512,8 +4568,10 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 5822f509b325b72754a944bce3a88073f411ac0d42a0049065b25954f3ebd3ba
+        checksum/config: 6e9ef53e2daa44b52c83797cd0c922f3bef9de4ac4e13c69ae9be8e6bf6f0cf6
         checksum/secrets: 480f71b36ef5076b32f49e6554b328249d4a384afef14b3a6e1c30ca5a4db6fd
+        prometheus.io/port: "8333"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -4697,7 +4755,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: 312725292b7121cd57a4238813450a93971198e1540ec28e47ef2c88c08bd267
+        checksum/config: 86a5a6e56ec0571a083222b7d5de9befa2b1b0ac893c39b726b9bbda05461bb3
         checksum/secrets: 1028bf65479f66062d49c0deaf68220c9aa2b67f15e374f22212b5310ff0d33d
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -4828,7 +4886,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-keys-d9cd7a6b
+  name: loki-keys-3447dadd
   namespace: logging
   labels:
     app: loki-keys
@@ -4853,23 +4911,41 @@ spec:
         - -c
         - |
           #!/bin/sh
-          # generate-keys SECRET 'KEY…': gives each key that the Secret lacks a random value. It runs in a pod.
+          # generate-keys SECRET 'KEY…' [NAMESPACE/KEY…]: gives each key that the Secret lacks a random value, and copies keys to the
+          # Secrets of that name in other namespaces. It runs in a pod.
           set -eu
     
           account=/var/run/secrets/kubernetes.io/serviceaccount
-          url=https://kubernetes.default.svc/api/v1/namespaces/$(cat $account/namespace)/secrets/$1
-          call() { curl -fsS --max-time 30 --cacert $account/ca.crt -H "Authorization: Bearer $(cat $account/token)" "$url?pretty=false" "$@"; }
+          own=$(cat $account/namespace) name=$1 keys=$2
+          shift 2
     
-          for key in $2; do
-              secret=$(call)
-              case $secret in *"\"$key\":\""*) continue ;; esac
+          # call NAMESPACE [OPTION…]
+          call() {
+              url="https://kubernetes.default.svc/api/v1/namespaces/$1/secrets/$name?pretty=false"
+              shift
+              curl -fsS --max-time 30 --cacert $account/ca.crt -H "Authorization: Bearer $(cat $account/token)" "$url" "$@"
+          }
+          patch() { call "$1" -X PATCH -H 'Content-Type: application/merge-patch+json' -d @- -o /dev/null; }
+    
+          # Prints the member of the Secret's data that has this key. A label may have the same name.
+          member() { echo "$secret" | grep -o '"data":{[^}]*}' | grep -o "\"$1\":\"[^\"]*\""; }
+    
+          for key in $keys; do
+              secret=$(call "$own")
+              if member "$key" >/dev/null; then continue; fi
     
               # With the version, the request fails if another pod has stored a key in the meantime.
               version=$(echo "$secret" | grep -o '"resourceVersion":"[^"]*"')
               value=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
-              echo "{\"metadata\": {$version}, \"stringData\": {\"$key\": \"${value:?}\"}}" |
-                  call -X PATCH -H 'Content-Type: application/merge-patch+json' -d @- -o /dev/null
+              echo "{\"metadata\": {$version}, \"stringData\": {\"$key\": \"${value:?}\"}}" | patch "$own"
               echo "generated the key $key"
+          done
+    
+          for copy in "$@"; do
+              secret=$(call "$own")
+              data=$(member "${copy#*/}")
+              echo "{\"data\": {$data}}" | patch "${copy%/*}"
+              echo "copied the key to $copy"
           done
         - generate-keys
         - loki-keys
@@ -4908,7 +4984,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-0b9fa7a4
+  name: loki-rules-d57d0df8
   namespace: logging
   labels:
     app: loki-rules
@@ -4933,7 +5009,6 @@ spec:
         - rules
         - sync
         - --addr=http://loki.logging.svc:3100
-        - --keep-others
         - --retries=1000
         - /etc/skald/rules/alerts.yaml
         - /etc/skald/rules/platform-alerts.yaml

@@ -238,6 +238,8 @@ metadata:
     skald/volumes: '{"loki":"data-loki-0"}'
 data:
   loki.yaml: |
+    auth:
+      admin_open: false
     auth_enabled: false
     common:
       path_prefix: /loki
@@ -2130,6 +2132,36 @@ data:
               "refId": "P",
               "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_rejected\"})",
               "legendFormat": "A tenant's lines are rejected",
+              "instant": true
+            },
+            {
+              "refId": "V",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"ingesters_missing\"})",
+              "legendFormat": "Too few ingesters are running",
+              "instant": true
+            },
+            {
+              "refId": "W",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"entries_lost\"})",
+              "legendFormat": "Acknowledged entries may be lost",
+              "instant": true
+            },
+            {
+              "refId": "X",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rules_not_loaded\"})",
+              "legendFormat": "Rules cannot be loaded",
+              "instant": true
+            },
+            {
+              "refId": "Y",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"remote_write_failing\"})",
+              "legendFormat": "Remote write fails",
+              "instant": true
+            },
+            {
+              "refId": "Z",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_unauthorized\"})",
+              "legendFormat": "Pushes get 401 or 403",
               "instant": true
             },
             {
@@ -4293,7 +4325,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: 61f6e42b44e5a98f710acedc7ad5101e2e742d013f09ef37c61e493fb406b3f6
+        checksum/config: afdf5e0ef73ce1a4b6421a92995f5d00335837e1d79ad5345f3bf082b4db7740
         checksum/secrets: a117288688ad59388f308b82aa30755bcd67d6461625521d70a42c11912dcc05
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -4407,7 +4439,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-0b9fa7a4
+  name: loki-rules-d57d0df8
   namespace: logging
   labels:
     app: loki-rules
@@ -4432,7 +4464,6 @@ spec:
         - rules
         - sync
         - --addr=http://loki.logging.svc:3100
-        - --keep-others
         - --retries=1000
         - /etc/skald/rules/alerts.yaml
         - /etc/skald/rules/platform-alerts.yaml

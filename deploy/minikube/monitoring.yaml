@@ -2,7 +2,7 @@
 # Install it with deploy/apply.sh; see docs/kubernetes.md.
 ---
 # Source: skald/templates/monitoring-stack.yaml
-# Grafana (login admin/admin) and Prometheus, for test clusters that have neither.
+# Grafana and Prometheus, for test clusters that have neither. Unless Skald has accounts, the login is admin/admin.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1924,6 +1924,36 @@ data:
               "instant": true
             },
             {
+              "refId": "V",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"ingesters_missing\"})",
+              "legendFormat": "Too few ingesters are running",
+              "instant": true
+            },
+            {
+              "refId": "W",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"entries_lost\"})",
+              "legendFormat": "Acknowledged entries may be lost",
+              "instant": true
+            },
+            {
+              "refId": "X",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rules_not_loaded\"})",
+              "legendFormat": "Rules cannot be loaded",
+              "instant": true
+            },
+            {
+              "refId": "Y",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"remote_write_failing\"})",
+              "legendFormat": "Remote write fails",
+              "instant": true
+            },
+            {
+              "refId": "Z",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_unauthorized\"})",
+              "legendFormat": "Pushes get 401 or 403",
+              "instant": true
+            },
+            {
               "refId": "Q",
               "expr": "max(skald_health_findings{job=~\"$job\"}) == 0",
               "legendFormat": "Healthy",
@@ -3691,6 +3721,15 @@ data:
         for: 1h
         labels:
           severity: warning
+      - alert: SkaldIngestersMissing
+        annotations:
+          runbook: docs/runbooks.md#skaldingestersmissing
+          summary: Too few ingesters are running, so new entries have less redundancy
+            than configured
+        expr: max by (namespace) (skald_health_finding{fault="ingesters_missing"})
+        for: 10m
+        labels:
+          severity: critical
       - alert: SkaldMemberStandingDown
         annotations:
           runbook: docs/runbooks.md#skaldmemberstandingdown
@@ -3736,6 +3775,24 @@ data:
           sum by (namespace, tenant, reason) (rate(loki_discarded_samples_total{reason!~"rate_limited|per_stream_rate_limit"}[5m])) > 0
             and on (namespace) max_over_time(skald_health_finding{fault=~"rate_limited|pushes_rejected"}[5m])
         for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldPushesUnauthorized
+        annotations:
+          runbook: docs/runbooks.md#skaldpushesunauthorized
+          summary: Pushes keep getting 401 or 403, so their logs are not stored; run skald
+            status for the sender
+        expr: max by (namespace) (max_over_time(skald_health_finding{fault="pushes_unauthorized"}[5m]))
+        for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldRemoteWriteFailing
+        annotations:
+          runbook: docs/runbooks.md#skaldremotewritefailing
+          summary: The samples of recording rules do not reach their endpoint; run skald
+            status for the error
+        expr: max by (namespace) (skald_health_finding{fault="remote_write_failing"})
+        for: 10m
         labels:
           severity: warning
       - alert: SkaldProcessDown
@@ -3833,9 +3890,11 @@ data:
       - alert: SkaldRulesNotLoaded
         annotations:
           runbook: docs/runbooks.md#skaldrulesnotloaded
-          summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
+          summary: '{{ or $labels.job "Skald" }}: some rules cannot be loaded, and may
+            not be evaluated'
         expr: |
-          min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+          (min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+            or on (namespace) max by (namespace) (skald_health_finding{fault="rules_not_loaded"}))
             unless on (namespace) namespace:skald_outage:max5m == 1
             unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
         for: 10m
@@ -3900,6 +3959,15 @@ data:
         for: 5m
         labels:
           severity: warning
+      - alert: SkaldEntriesLost
+        annotations:
+          runbook: docs/runbooks.md#skaldentrieslost
+          summary: Acknowledged entries may have been lost with a write-ahead log; run
+            skald status for the period
+        expr: max by (namespace) (skald_health_finding{fault="entries_lost"})
+        for: 3m
+        labels:
+          severity: critical
       - alert: SkaldRulesMissed
         annotations:
           runbook: docs/runbooks.md#skaldrulesmissed

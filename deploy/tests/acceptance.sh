@@ -62,9 +62,10 @@ done
 
 section "all routes on one address"
 check "web UI" response_matches / '<script' --compressed -H 'Accept: text/html'
-for path in /ui/app.js /api/v1/active-queries /loki/api/v1/delete /loki/api/v1/status/buildinfo /compactor/status /ring; do
+for path in /ui/app.js /api/v1/active-queries /loki/api/v1/status/buildinfo /compactor/status /ring; do
     check "$path" get "$path"
 done
+check "refuses anonymous delete requests" fails_with 403 get /loki/api/v1/delete
 check "plain-text push" post "/insert/lines?labels=%7Brun%3D%22$run%22%7D" text/plain 1
 check "export" has_sequence "{run=\"$run\"}" 1
 check "OTLP push" post /otlp/v1/logs application/json \

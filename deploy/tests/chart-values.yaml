@@ -1,5 +1,5 @@
 # Chart test cases: input values, and the strings expected in the manifests (`renders`) or in the error (`fails_with`).
-# `omits` lists strings that must not appear.
+# `omits` lists strings that must not appear. A case with `installed` upgrades a release that has those values.
 # `cargo xtask deploy-check` runs them and applies the same checks to the output as to the generated manifests.
 
 - name: renders microservices with a bucket
@@ -62,8 +62,8 @@
   omits: ["kind: Job", "kind: CustomResourceDefinition", skald/ignored-values]
 - name: stores rules through the API without the CRD
   arguments: [--include-crds]
-  renders: [--keep-others, "monitoring.alerts: the cluster lacks the PrometheusRule CRD"]
-  omits: ["kind: PrometheusRule", "kind: CustomResourceDefinition", ttlSecondsAfterFinished]
+  renders: [/etc/skald/rules/alerts.yaml, "monitoring.alerts: the cluster lacks the PrometheusRule CRD"]
+  omits: ["kind: PrometheusRule", "kind: CustomResourceDefinition", ttlSecondsAfterFinished, --delete-others]
 - name: reports rules that it cannot install
   values: {loki: {auth_enabled: true}}
   renders: ["monitoring.rules: the cluster lacks the PrometheusRule CRD"]
@@ -129,6 +129,39 @@
   has_external_files: true
   renders: ["metrics_open: false", "credentials: {name: scraper, key: token}", "secretName: scraper", "namespaces: {names: [logging]}"]
 
+- name: generates a token for the bundled scrape configurations
+  arguments: [--is-upgrade]
+  values:
+    auth: {tokens: [{name: a, sha256: 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef, tenants: [fake], permissions: [read], selectors: ['{a="b"}']}]}
+    promtail: {enabled: false}
+    monitoring: {datasource: {enabled: false}, serviceMonitor: {enabled: true, namespace: operator}, stack: {enabled: true}}
+  renders:
+    - "metrics_token_file: /etc/skald/metrics/token"
+    - "- key: metrics\n              path: token\n            secretName: loki-keys"
+    - "{name: metrics, secret: {secretName: loki-verify}}"
+    - "credentials: {name: loki-keys, key: metrics}"
+    - "{secretName: loki-keys, items: [{key: metrics, path: token}]}"
+    - "regex: logging;loki\n            action: keep"
+    - "secretKeyRef: {name: loki-keys, key: grafana}"
+    - "- metrics grafana\n        - monitoring/metrics\n        - monitoring/grafana\n        - operator/metrics\n"
+    - "kind: Secret\nmetadata:\n  name: loki-keys\n  namespace: operator"
+    - "kind: RoleBinding\nmetadata:\n  name: loki-keys\n  namespace: monitoring"
+- name: scrapes without a token if there are no accounts
+  values: {monitoring: {serviceMonitor: {enabled: true}, stack: {enabled: true}}}
+  omits: [loki-keys, "authorization:", metrics_token_file]
+- name: generates no token for open metrics
+  values:
+    auth: {existingSecret: users}
+    clientAuth: {username: agent, password: secret}
+    loki: {structuredConfig: {auth: {metrics_open: true}}}
+    monitoring: {serviceMonitor: {enabled: true}}
+  has_external_files: true
+  omits: [loki-keys, "authorization:"]
+- name: scrapes the usage of the bundled store's volume
+  arguments: [--values=deploy/helm/production.yaml]
+  values: {monitoring: {serviceMonitor: {enabled: true}}}
+  renders: ['prometheus.io/port: "8333"', "podMetricsEndpoints:\n    - port: s3", 'echo "loki_storage_bytes_used']
+
 - name: renders TLS and zone-aware replication
   arguments: [--values=deploy/helm/microservices.yaml, --kube-version=1.35]
   values:
@@ -187,9 +220,11 @@
 - name: rejects closed metrics without accounts
   values: {auth: {metricsSecret: scraper}}
   fails_with: [auth.metricsSecret has no effect]
-- name: rejects selectors without a token for metrics
+- name: rejects a scrape configuration for which it cannot generate a token
   values:
-    auth: {tokens: [{name: a, sha256: c, grants: [{tenants: [fake], permissions: [read], selectors: ['{a="b"}']}]}]}
+    auth: {existingSecret: users}
+    rbac: {create: false}
+    monitoring: {serviceMonitor: {enabled: true}}
   fails_with: [set auth.metricsSecret]
 - name: rejects policies from a gateway without a decision on metrics
   values: {loki: {lbac: {enabled: true}}}
@@ -246,14 +281,22 @@
   fails_with: [expected a list of scrape configs]
 - name: verifies configuration on upgrade
   arguments: [--is-upgrade, --values=deploy/helm/microservices.yaml]
-  renders: [--verify-config, -check-syntax]
+  renders:
+    - --verify-config
+    - -check-syntax
+    - "{name: gossip, secret: {secretName: loki-verify}}"
+    - '{"key":"AWS_SECRET_ACCESS_KEY","name":"loki-verify"}'
 
 - name: gives each tenant its namespaces and the rules
   arguments: [--api-versions=monitoring.coreos.com/v1/PrometheusRule]
   values:
     loki: {auth_enabled: true}
     tenants: {team-a: [training, "team-a-.*"]}
-  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: team-a', '{namespace=~".+", app="mlflow"}']
+  renders:
+    - '{namespace=~"training|team-a-.*"}'
+    - "skald/tenant: team-a"
+    - '{namespace=~".+", app="mlflow"}'
+    - "namespaces:\n          '*':\n          - logging\n          fake:\n          - logging\n          team-a:\n          - training\n          - team-a-.*\n"
 
 - name: rejects tenants without multi-tenancy
   values:
@@ -324,14 +367,61 @@
     rbac: {namespaced: true}
     singleBinary: {persistence: {existingClaim: logs}, resources: {requests: {memory: 5Gi}}}
     ruler: {directories: {fake: {rules.yaml: "groups: []"}}}
-  renders: ["claimName: logs", "mountPath: /etc/skald/rules/fake", "retention_period: 168h"]
+  renders: ["claimName: logs", "mountPath: /etc/skald/rules/fake"]
   omits: [DaemonSet, hostPath, ClusterRole, volumeClaimTemplates, "memory: 2Gi", runbook_url]
+
+- name: keeps all logs of a new release, and refuses anonymous deletes
+  values: {loki: {storage: {bucketNames: {chunks: logs}}}}
+  renders: ["admin_open: false"]
+  omits: ["retention_period:"]
+- name: keeps the guide's retention on minikube
+  arguments: [--values=deploy/helm/minikube.yaml]
+  renders: ["retention_period: 168h", "nodePort: 30508", "admin_open: false"]
+- name: keeps the retention of the installed release
+  installed: {loki: {limits_config: {retention_period: 168h}}}
+  values: {loki: {limits_config: {ingestion_rate_mb: 9}}}
+  renders: ["ingestion_rate_mb: 9\n      retention_period: 168h"]
+- name: gives no retention to an installed release without one
+  installed: {}
+  omits: ["retention_period:"]
+- name: does not apply a retention period that was disabled
+  installed: {loki: {limits_config: {retention_period: 168h}, compactor: {retention_enabled: false}}}
+  omits: ["retention_period:"]
+- name: ends the retention of the installed release on request
+  installed: {loki: {limits_config: {retention_period: 168h}}}
+  values: {loki: {limits_config: {retention_period: 0s}}}
+  renders: ["retention_period: 0s"]
+- name: rejects a first retention without confirmation
+  installed: {}
+  arguments: [--values=deploy/helm/minikube.yaml]
+  fails_with: [from unlimited to 168h, confirmUpgrade=change-]
+
+- name: rejects every way from outside without accounts
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values:
+    loki: {auth_enabled: true}
+    service: {type: LoadBalancer, loadBalancerSourceRanges: [0.0.0.0/0]}
+    distributor: {service: {type: NodePort}}
+    queryFrontend: {service: {type: LoadBalancer}}
+    ingress: {enabled: true, hosts: [logs.example.com]}
+    route: {public: {enabled: true}}
+  fails_with:
+    - set service.protectedBy
+    - set distributor.service.protectedBy
+    - set queryFrontend.service.protectedBy
+    - set ingress.protectedBy
+    - set route.public.protectedBy
+- name: does not take the protection of a Service for that of an Ingress
+  arguments: [--values=deploy/helm/minikube.yaml]
+  values: {ingress: {enabled: true, hosts: [logs.example.com]}}
+  fails_with: [set ingress.protectedBy]
+  omits: [service.protectedBy]
 
 - name: exposes the API
   values:
     service: {type: LoadBalancer, loadBalancerSourceRanges: [192.0.2.0/24]}
-    ingress: {enabled: true, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
-    route: {public: {enabled: true, parentRefs: [{name: edge}]}}
+    ingress: {enabled: true, protectedBy: proxy, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
+    route: {public: {enabled: true, protectedBy: network, parentRefs: [{name: edge}]}}
     monitoring: {dashboards: {grafanaOperator: {enabled: true}}}
   renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki\n      port: 3100", "kind: GrafanaDashboard", '"query": "http://logs.example.com"']
 
@@ -366,7 +456,7 @@
     minio: {enabled: true}
     singleBinary: {persistence: {storageClassName: fast}, extraVolumeMounts: [{name: own, mountPath: /var/loki}]}
   fails_with:
-    - "loki.schemaConfig is not supported: Skald needs no schema. Without it, logs EXPIRE"
+    - "loki.schemaConfig is not supported: Skald needs no schema. Without it, a retention_period DELETES LOGS"
     - "loki.useTestSchema is not supported: Skald needs no schema"
     - "loki.structuredConfig.schema_config is not supported: Skald needs no schema"
     - "loki.commonConfig.path_prefix is not supported: remove it, because all data"
@@ -464,7 +554,7 @@
     loki: {image: {repository: "registry.example.com:5000/team/skald"}}
     defaults: {podSecurityContext: {runAsGroup: null, fsGroup: null}}
     singleBinary: {podSecurityContext: {runAsUser: null}, maxUnavailable: 0}
-    service: {type: LoadBalancer}
+    service: {type: LoadBalancer, protectedBy: network}
     monitoring: {stack: {enabled: true}}
   renders: [mirror.example.com/team/skald, "spec:\n  maxUnavailable: 0", "type: LoadBalancer", "name: monitoring\n  labels:"]
   omits: [": 10001", "runAsUser: null"]

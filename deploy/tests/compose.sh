@@ -29,8 +29,11 @@ check "all services are healthy" resume || exit 1
 check "web UI" get / -H 'Accept: text/html' -o /dev/null
 check "the first start names the address" within 30 sh -c 'docker compose logs welcome | grep -F "Open Grafana at http://"'
 check "container logs are collected" within 60 has_results '{job="containers", app="ingester-a"}'
-check "Prometheus scrapes Skald and the collector" within 60 prometheus 'query?query=up' \
-    '.data.result | length == 10 and all(.value[1] == "1")'
+check "Prometheus scrapes Skald, the collector and the object store" within 60 prometheus 'query?query=up' \
+    '.data.result | length == 11 and all(.value[1] == "1")'
+check "the object store reports its volume" within 90 prometheus 'query?query=loki_storage_bytes_total' \
+    'any(.data.result[]; .metric.job == "object-store")'
+check "delete requests need no account" get /loki/api/v1/delete
 check "Prometheus loads the health alerts" prometheus rules 'any(.data.groups[].rules[]; .name == "SkaldProcessDown")'
 
 section "dashboards"

@@ -26,6 +26,8 @@ needs_confirmation() {
     fails_with "$1" dry_run "$2" "$3,confirmUpgrade=stale" && dry_run "$2" "$3,$(grep -o 'confirmUpgrade=change-[0-9a-f]*' "$work/failure")"
 }
 
+keeps_retention() { upgrade microservices --dry-run=server --set loki.limits_config.retention_period=null | grep -F 'retention_period: 720h'; }
+
 generated_keys() { kubectl get secret -n logging loki-keys -o 'jsonpath={.data}'; }
 
 has_counter_sequence() { has_sequence "{pod=\"$counter\"} |~ \"^[0-9]+$\"" "$1"; }
@@ -144,6 +146,7 @@ if [[ $tool == helm ]]; then
     check "rejects claim template change" fails_with "persistence.labels is unset" dry_run microservices ingester.persistence.labels.a=b
     check "rejects loss of the bucket's volume" fails_with "Another volume" dry_run microservices objectStore.persistence.enabled=false
     check "rejects prefix change" fails_with "Another bucket" dry_run microservices loki.storage_config.object_prefix=other
+    check "values without a retention period keep the installed one" keeps_retention
     check "shorter retention needs confirmation" needs_confirmation "delete older logs" microservices loki.limits_config.retention_period=4w
     check "other rule storage needs confirmation" needs_confirmation "hide the stored rules" microservices loki.structuredConfig.ruler_storage.s3.bucketnames=other
     check "rejects rename" fails_with "renames loki" upgrade microservices --set fullnameOverride=other

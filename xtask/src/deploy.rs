@@ -1,6 +1,7 @@
 //! Validates the files in `deploy/` without starting a container:
 //!
 //! - The Helm chart renders valid objects whose references resolve, and rejects unsupported values.
+//! - An upgrade keeps the data of the installed release.
 //! - Its pods meet the `restricted` Pod Security Standard, and it contains no symbolic links.
 //! - The microservices reserve little, and their collector pushes within its zone.
 //! - The Compose files parse.
@@ -16,6 +17,7 @@ mod chart_files;
 mod compose;
 mod context;
 mod cost;
+mod installed;
 mod kubernetes;
 mod pod_security;
 mod references;

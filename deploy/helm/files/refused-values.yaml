@@ -22,7 +22,7 @@
 # Storage.
 - keys: loki\.(schemaConfig|useTestSchema|testSchemaConfig|structuredConfig\.schema_config)
   advice: >-
-    Skald needs no schema. Without it, logs EXPIRE AFTER 7 DAYS, there is one tenant, and tables have no prefix. Set
+    Skald needs no schema. Without it, a retention_period DELETES LOGS, there is one tenant, and tables have no prefix. Set
     loki.compactor.retention_enabled, loki.auth_enabled and loki.structuredConfig.common.storage.prefix as in docs/from-loki.md
 - keys: minio|ignoreMinioDeprecation
   advice: use objectStore, or your own bucket in loki.storage

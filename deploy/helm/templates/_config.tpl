@@ -19,16 +19,16 @@
 {{- $tls := .Values.tls.existingSecret -}}
 auth_enabled: {{ .Values.loki.auth_enabled }}
 no_auth_tenant: {{ quote .Values.tenant }}
-{{- $auth := dict }}
+{{- /* Without accounts, any pod could otherwise delete logs or stop an ingester. */}}
+{{- $auth := dict "admin_open" false }}
 {{- if include "skald.hasAuthFile" . }}{{ $_ := set $auth "file" "/etc/skald/auth/users.yaml" }}{{ end }}
 {{- if .Values.auth.metricsSecret }}{{ $_ := set $auth "metrics_open" false }}{{ end }}
+{{- if include "skald.generatesMetricsToken" . }}{{ $_ := set $auth "metrics_token_file" "/etc/skald/metrics/token" }}{{ end }}
 {{- $oidc := omit .Values.auth.oidc "existingSecret" "existingCaSecret" }}
 {{- if .Values.auth.oidc.existingSecret }}{{ $_ := set $oidc "client_secret_file" "/etc/skald/oidc/client_secret" }}{{ end }}
 {{- if .Values.auth.oidc.existingCaSecret }}{{ $_ := set $oidc "ca_file" "/etc/skald/oidc-ca/ca.crt" }}{{ end }}
 {{- if $oidc.issuer }}{{ $_ := set $auth "oidc" $oidc }}{{ end }}
-{{- with $auth }}
-auth: {{ toJson . }}
-{{- end }}
+auth: {{ toJson $auth }}
 server:
   http_listen_address: 0.0.0.0
   http_listen_port: 3100
@@ -69,7 +69,11 @@ ingester:
   wal: {flush_on_shutdown: true}
 runtime_config: {file: /etc/loki/overrides.yaml}
 ruler:
-  kubernetes: {enabled: {{ not .Values.rbac.namespaced }}}
+  kubernetes:
+    enabled: {{ not .Values.rbac.namespaced }}
+    {{- if not .Values.rbac.namespaced }}
+    {{- include "skald.fields" (list 4 (dict "namespaces" (include "skald.ruleNamespaces" . | fromYaml)) "namespaces") }}
+    {{- end }}
 {{- /* Links in messages lead through the Ingress, unless the values name an address. */}}
 {{- $ingress := .Values.ingress }}
 {{- if and ($ingress).enabled $ingress.hosts (not (.Values.loki.rulerConfig).external_url) (not ((.Values.loki.structuredConfig).ruler).external_url) }}
@@ -86,6 +90,23 @@ ruler_storage:
 ruler_storage:
   {{- include "skald.bucket" (list . .Values.loki.storage.bucketNames.ruler) | nindent 2 }}
 {{- end }}
+{{- end -}}
+
+{{/*
+The namespaces whose rule resources may run in each tenant, as YAML. The release's namespace may use any tenant, and a
+team's namespaces only the team's. Without accounts and teams, Skald opens the default tenant to all namespaces.
+*/}}
+{{- define "skald.ruleNamespaces" -}}
+{{- $namespaces := dict -}}
+{{- $hasTeams := or .Values.tenants (include "skald.hasAccounts" .) -}}
+{{- if or $hasTeams .Values.loki.auth_enabled }}{{ $_ := set $namespaces "*" (list .Release.Namespace) }}{{ end -}}
+{{- if $hasTeams -}}
+  {{- $bundled := .Values.monitoring.rules.namespace | default .Release.Namespace -}}
+  {{- range $tenant := keys .Values.tenants | concat (list .Values.tenant) -}}
+    {{- $_ := append (get $.Values.tenants $tenant | default list) $bundled | uniq | set $namespaces $tenant -}}
+  {{- end -}}
+{{- end -}}
+{{- toYaml $namespaces -}}
 {{- end -}}
 
 {{/* The collector's configuration: files/promtail.yaml plus the clients and snippets from promtail.config. */}}

@@ -84,7 +84,7 @@ metadata:
 {{/* Whether a Job without credentials can store rules. */}}
 {{- define "skald.hasOpenRulerApi" -}}
 {{- $config := include "skald.config" . | fromYaml -}}
-{{- $auth := or $config.auth_enabled ($config.auth).file (($config.auth).oidc).issuer -}}
+{{- $auth := or $config.auth_enabled (include "skald.hasAccounts" .) -}}
 {{- if not (or $auth .Values.tls.existingSecret .Values.networkPolicy.clients .Values.ruler.directories) }}true{{ end -}}
 {{- end -}}
 
@@ -98,8 +98,53 @@ metadata:
 
 {{/* The keys to generate in the Secret RELEASE-keys, separated by spaces. */}}
 {{- define "skald.generatedKeys" -}}
-{{- $gossip := and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) "gossip" -}}
-{{- list $gossip (and (include "skald.generatedBucketKey" .) "object-store") | compact | join " " -}}
+{{- list
+  (and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) "gossip")
+  (and (include "skald.generatedBucketKey" .) "object-store")
+  (and (include "skald.generatesMetricsToken" .) "metrics")
+  (and (include "skald.generatesGrafanaPassword" .) "grafana") | compact | join " " -}}
+{{- end -}}
+
+{{/* The generated keys that other namespaces need in their own Secret RELEASE-keys, as a YAML map of lists by namespace. */}}
+{{- define "skald.copiedKeys" -}}
+{{- $monitoring := .Values.monitoring -}}
+{{- $token := and (include "skald.generatesMetricsToken" .) "metrics" -}}
+{{- $copies := dict -}}
+{{- if and $monitoring.serviceMonitor.enabled $token -}}
+  {{- $_ := set $copies ($monitoring.serviceMonitor.namespace | default .Release.Namespace) (list $token) -}}
+{{- end -}}
+{{- if $monitoring.stack.enabled -}}
+  {{- with list $token (and (include "skald.generatesGrafanaPassword" .) "grafana") | compact }}{{ $_ := set $copies $monitoring.namespace . }}{{ end -}}
+{{- end -}}
+{{- omit $copies .Release.Namespace | toYaml -}}
+{{- end -}}
+
+{{/* Whether a scrape configuration of the chart needs a token that the values do not provide. */}}
+{{- define "skald.generatesMetricsToken" -}}
+{{- $isScraped := or .Values.monitoring.serviceMonitor.enabled .Values.monitoring.stack.enabled -}}
+{{- $isOpen := eq (((.Values.loki.structuredConfig).auth).metrics_open | toString) "true" -}}
+{{- if and $isScraped (include "skald.hasAccounts" .) (not $isOpen) (not .Values.auth.metricsSecret) }}true{{ end -}}
+{{- end -}}
+
+{{/* The `name` and `key` of the Secret with the token for /metrics, as YAML, if a token is needed. */}}
+{{- define "skald.metricsToken" -}}
+{{- if .Values.auth.metricsSecret -}}
+{name: {{ .Values.auth.metricsSecret }}, key: token}
+{{- else if include "skald.generatesMetricsToken" . -}}
+{name: {{ include "skald.name" . }}-keys, key: metrics}
+{{- end -}}
+{{- end -}}
+
+{{/* The bundled Grafana has an account of Skald, which its default password would give to everyone. */}}
+{{- define "skald.generatesGrafanaPassword" -}}
+{{- $stack := .Values.monitoring.stack -}}
+{{- if and $stack.enabled (include "skald.hasAccounts" .) (not (toJson $stack.grafana.extraEnv | contains "GF_SECURITY_ADMIN_PASSWORD")) }}true{{ end -}}
+{{- end -}}
+
+{{/* Whether Skald authenticates its clients. */}}
+{{- define "skald.hasAccounts" -}}
+{{- $own := (.Values.loki.structuredConfig).auth -}}
+{{- if or (include "skald.hasAuthFile" .) .Values.auth.oidc.issuer ($own).file (($own).oidc).issuer }}true{{ end -}}
 {{- end -}}
 
 {{/* With a bucket, even a single pod runs in cluster mode, so that pods added later can query its unflushed entries. */}}

@@ -21,7 +21,18 @@ does not define their order. Only the first call does the work.
 
   {{- range $workloads }}{{ include "skald.fitResources" (list (get $.Values .).resources (get $defaults .).resources) }}{{ end -}}
   {{- include "skald.completeStorage" . -}}
+  {{- include "skald.keepRetention" . -}}
   {{- $_ := set .Values "_isPrepared" true -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Gives values without a retention period the one that the installed release applies. Part of skald.prepare. */}}
+{{- define "skald.keepRetention" -}}
+{{- $live := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-config" (include "skald.name" .)) -}}
+{{- $installed := dig "data" "loki.yaml" "" $live | fromYaml -}}
+{{- $limits := .Values.loki.limits_config | default dict -}}
+{{- if and ($installed.compactor).retention_enabled (not (hasKey $limits "retention_period")) -}}
+  {{- $_ := pick ($installed.limits_config | default dict) "retention_period" | merge $limits | set .Values.loki "limits_config" -}}
 {{- end -}}
 {{- end -}}
 

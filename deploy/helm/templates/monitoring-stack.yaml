@@ -2,7 +2,9 @@
 {{- if .Values.monitoring.stack.enabled }}
 {{- $namespace := .Values.monitoring.namespace }}
 {{- $placement := dict "namespace" $namespace }}
-# Grafana (login admin/admin) and Prometheus, for test clusters that have neither.
+{{- $name := include "skald.name" . }}
+{{- $token := include "skald.metricsToken" . | fromYaml }}
+# Grafana and Prometheus, for test clusters that have neither. Unless Skald has accounts, the login is admin/admin.
 apiVersion: v1
 kind: Namespace
 {{ include "skald.metadata" (list . $namespace (dict "isClusterWide" true)) }}
@@ -38,12 +40,13 @@ data:
       scrape_interval: 15s
     rule_files: [alerts.yaml]
     scrape_configs:
-      - job_name: pods
+      {{- /* Every target of a job receives its token, so Skald's members get a job of their own. */}}
+      {{- range $job := list "pods" (and $token "skald") | compact }}
+      - job_name: {{ $job }}
         kubernetes_sd_configs:
           - role: pod
-        {{- if .Values.auth.metricsSecret }}
-            # Every target receives the token.
-            namespaces: {names: [{{ .Release.Namespace }}]}
+        {{- if eq $job "skald" }}
+            namespaces: {names: [{{ $.Release.Namespace }}]}
         authorization: {credentials_file: /etc/skald-metrics/token}
         {{- end }}
         # Pods are scraped by IP address, which the certificates do not cover.
@@ -52,6 +55,11 @@ data:
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scrape, __meta_kubernetes_pod_phase]
             regex: true;Running
             action: keep
+          {{- if $token }}
+          - source_labels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_skald_member]
+            regex: {{ $.Release.Namespace }};{{ $name }}
+            action: {{ eq $job "skald" | ternary "keep" "drop" }}
+          {{- end }}
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scheme]
             regex: (https)
             target_label: __scheme__
@@ -68,6 +76,7 @@ data:
             target_label: instance
           - source_labels: [__meta_kubernetes_pod_node_name]
             target_label: node
+      {{- end }}
 ---
 {{- $values := .Values.monitoring.stack.grafana }}
 {{- $labels := dict "app" "grafana" }}
@@ -98,6 +107,11 @@ spec:
             # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
             - name: GF_PLUGINS_PREINSTALL_AUTO_UPDATE
               value: "false"
+            {{- if include "skald.generatesGrafanaPassword" . }}
+            - name: GF_SECURITY_ADMIN_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: {{ $name }}-keys, key: grafana}
+            {{- end }}
             {{- include "skald.items" (list 12 $values.extraEnv) }}
           ports:
             - name: http
@@ -176,14 +190,14 @@ spec:
               mountPath: /etc/prometheus
             - name: data
               mountPath: /prometheus
-            {{- if .Values.auth.metricsSecret }}
+            {{- if $token }}
             - {name: token, mountPath: /etc/skald-metrics}
             {{- end }}
             {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
         {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
-        {{- with .Values.auth.metricsSecret }}
-        - {name: token, secret: {secretName: {{ . }}}}
+        {{- with $token }}
+        - {name: token, secret: {secretName: {{ .name }}, items: [{key: {{ .key }}, path: token}]}}
         {{- end }}
         - name: config
           configMap:
@@ -207,6 +221,23 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 {{ include "skald.metadata" (list . "prometheus" $placement) }}
+{{- if $token }}
+---
+# Prometheus would otherwise show Skald's metrics to every pod.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "skald.metadata" (list . "prometheus" $placement) }}
+spec:
+  podSelector:
+    matchLabels:
+      app: prometheus
+  policyTypes: ["Ingress"]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app: grafana
+{{- end }}
 {{- if .Values.rbac.create }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -63,6 +63,8 @@ spec:
 {{- $monitors := dict $name $members }}
 {{- $collector := include "skald.collectorName" . }}
 {{- if .Values.promtail.enabled }}{{ $_ := set $monitors $collector (dict "app" $collector) }}{{ end }}
+{{- $store := print $name "-object-store" }}
+{{- if .Values.objectStore.enabled }}{{ $_ := set $monitors $store (dict "app" $store) }}{{ end }}
 {{- range $monitor, $labels := $monitors }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -75,14 +77,14 @@ spec:
     matchLabels:
       {{- toYaml $labels | nindent 6 }}
   podMetricsEndpoints:
-    - port: http
+    - port: {{ eq $monitor $store | ternary "s3" "http" }}
       {{- include "skald.fields" (list 6 $values.serviceMonitor "interval" "scrapeTimeout" "metricRelabelings") }}
       relabelings:
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: node}
         {{- include "skald.items" (list 8 $values.serviceMonitor.relabelings) }}
-      {{- if and $.Values.auth.metricsSecret (eq $monitor $name) }}
+      {{- with and (eq $monitor $name) (include "skald.metricsToken" $) }}
       authorization:
-        credentials: {name: {{ $.Values.auth.metricsSecret }}, key: token}
+        credentials: {{ . }}
       {{- end }}
       {{- if and $.Values.tls.existingSecret (eq $monitor $name) }}
       scheme: https

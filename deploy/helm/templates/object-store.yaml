@@ -25,7 +25,8 @@ spec:
     metadata:
       {{- $annotations := dict
         "checksum/secrets" (include "skald.bucketCredentials" . | sha256sum)
-        "checksum/config" ((.Files.Glob "files/object-store/*").AsConfig | sha256sum) }}
+        "checksum/config" ((.Files.Glob "files/object-store/*").AsConfig | sha256sum)
+        "prometheus.io/scrape" "true" "prometheus.io/port" "8333" }}
       {{- include "skald.podMetadata" (list . $values $labels $annotations) | nindent 6 }}
     spec:
       {{- include "skald.podFields" (list . $values $name dict) | nindent 6 }}
@@ -110,6 +111,10 @@ spec:
         - podSelector:
             matchLabels:
               skald/member: {{ include "skald.name" . }}
+        # For the usage of the volume, at /metrics.
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ .Values.monitoring.namespace }}
       ports:
         - port: s3
 {{- end }}

@@ -15,7 +15,7 @@ data:
   {{- end }}
 ---
 {{- /* The retries wait for Skald to start. */}}
-{{- $arguments := list "rules" "sync" (print "--addr=" (include "skald.url" .)) "--keep-others" "--retries=1000" }}
+{{- $arguments := list "rules" "sync" (print "--addr=" (include "skald.url" .)) "--retries=1000" }}
 {{- range $suffix, $_ := $files }}{{ $arguments = printf "/etc/skald/rules/%s.yaml" $suffix | append $arguments }}{{ end }}
 {{- $container := dict "name" "sync" "args" $arguments "volumeMounts" (list (dict "name" "rules" "mountPath" "/etc/skald/rules" "readOnly" true)) }}
 {{- $_ := set $values.podAnnotations "checksum/rules" (toJson $files | sha256sum) }}

@@ -104,6 +104,9 @@ spec:
           {{- if include "skald.hasAuthFile" $ }}
           {{- $_ := set $secrets "auth" (dict "secretName" ($.Values.auth.existingSecret | default (print $name "-auth"))) }}
           {{- end }}
+          {{- if include "skald.generatesMetricsToken" $ }}
+          {{- $_ := set $secrets "metrics" (dict "secretName" (print $name "-keys") "items" (list (dict "key" "metrics" "path" "token"))) }}
+          {{- end }}
           {{- with $.Values.tls.existingSecret }}{{ $_ := set $secrets "tls" (dict "secretName" .) }}{{ end }}
           {{- range $volume, $secret := include "skald.oidcSecrets" $ | fromYaml }}{{ $_ := set $secrets $volume (dict "secretName" $secret) }}{{ end }}
           volumeMounts:

@@ -130,15 +130,17 @@
 {{- /* Credentials. The collector cannot push without them. */ -}}
 {{- $hasAuthFile := or (include "skald.hasAuthFile" .) (dig "auth" "file" "" $config) -}}
 {{- $hasOidc := dig "auth" "oidc" "issuer" "" $config -}}
-{{- $hasAuth := or $hasAuthFile $hasOidc -}}
+{{- $hasAuth := include "skald.hasAccounts" . -}}
 {{- $datasource := $values.monitoring.datasource -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
 {{- $usesDefaultClient := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
 {{- if and $values.monitoring.rules.useApi (not (include "skald.hasOpenRulerApi" .)) -}}
 {{- $errors = append $errors "monitoring.rules.useApi requires an open, writable ruler API with one tenant: remove it to get PrometheusRule objects" -}}
 {{- end -}}
-{{- if and (include "skald.generatedKeys" .) (not $values.rbac.create) -}}
-{{- $errors = append $errors "generating keys needs a Role: without rbac.create, set gossip.existingSecret, and objectStore.secretAccessKey for the bundled store" -}}
+{{- $replacements := dict "gossip" "gossip.existingSecret" "object-store" "objectStore.secretAccessKey" "metrics" "auth.metricsSecret"
+  "grafana" "GF_SECURITY_ADMIN_PASSWORD in monitoring.stack.grafana.extraEnv" -}}
+{{- range $values.rbac.create | ternary "" (include "skald.generatedKeys" .) | splitList " " | compact -}}
+{{- $errors = printf "generating the key %s needs a Role: without rbac.create, set %s" . (get $replacements .) | append $errors -}}
 {{- end -}}
 {{- if and $values.auth.existingSecret (include "skald.authFile" .) -}}
 {{- $errors = append $errors "auth.existingSecret cannot be combined with auth.users, auth.tokens or auth.groups" -}}
@@ -149,12 +151,8 @@
 {{- if and $values.auth.metricsSecret (not $hasAuth) -}}
 {{- $errors = append $errors "auth.metricsSecret has no effect without accounts: add its token to auth.tokens" -}}
 {{- end -}}
-{{- $hasPolicies := dig "lbac" "enabled" false $config -}}
-{{- range concat ($values.auth.users | default list) ($values.auth.tokens | default list) ($values.auth.groups | default list) -}}
-{{- range append (.grants | default list) . }}{{ if .selectors }}{{ $hasPolicies = true }}{{ end }}{{ end -}}
-{{- end -}}
-{{- if and $hasPolicies (eq (dig "auth" "metrics_open" "auto" $config | toString) "auto") -}}
-{{- $errors = append $errors "selectors and loki.lbac.enabled close /metrics, so Prometheus needs a token: set auth.metricsSecret, or set loki.structuredConfig.auth.metrics_open explicitly (docs/access.md)" -}}
+{{- if and (dig "lbac" "enabled" false $config) (not $hasAuth) (eq (dig "auth" "metrics_open" "auto" $config | toString) "auto") -}}
+{{- $errors = append $errors "loki.lbac.enabled closes /metrics, and without accounts there are no tokens: configure auth, or set loki.structuredConfig.auth.metrics_open explicitly (docs/access.md)" -}}
 {{- end -}}
 {{- if hasKey $values.auth.oidc "client_secret" -}}
 {{- $errors = append $errors "auth.oidc.client_secret would be stored in a ConfigMap: set auth.oidc.existingSecret" -}}
@@ -191,6 +189,8 @@
 {{- $errors = append $errors "authentication is enabled, but an entry in promtail.config.clients has no basic_auth" -}}
 {{- end -}}
 {{- end -}}
+
+{{- if not $hasAuth }}{{ $errors = include "skald.exposureErrors" . | splitList "\n" | compact | concat $errors }}{{ end -}}
 
 {{- /* Only valid values can be rendered. */ -}}
 {{- if not $errors }}{{ $errors = print (include "skald.workloadErrors" .) (include "skald.upgradeErrors" .) | splitList "\n" | compact }}{{ end -}}

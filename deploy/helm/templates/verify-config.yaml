@@ -9,7 +9,15 @@
 {{- with .Values.tls.existingSecret }}{{ $_ := set $shared "tls" . }}{{ end }}
 {{- $secrets := merge (include "skald.oidcSecrets" . | fromYaml) $shared }}
 {{- if include "skald.hasAuthFile" . }}{{ $_ := set $secrets "auth" (.Values.auth.existingSecret | default $name) }}{{ end }}
-{{- $pods := dict "server" (dict "values" $server "secrets" $secrets "account" (include "skald.serviceAccountName" .) "directory" "/etc/loki"
+{{- if include "skald.hasBucket" . }}{{ $_ := set $secrets "gossip" (.Values.gossip.existingSecret | default $name) }}{{ end }}
+{{- if include "skald.generatesMetricsToken" . }}{{ $_ := set $secrets "metrics" $name }}{{ end }}
+{{- $credentials := include "skald.bucketCredentials" . | fromYaml }}
+{{- if include "skald.generatedBucketKey" . }}{{ $_ := set $credentials "AWS_SECRET_ACCESS_KEY" "stand-in" }}{{ end }}
+{{- $variables := list }}
+{{- range $key, $_ := $credentials }}
+{{- $variables = dict "name" $key "valueFrom" (dict "secretKeyRef" (dict "name" $name "key" $key)) | append $variables }}
+{{- end }}
+{{- $pods := dict "server" (dict "values" $server "variables" $variables "secrets" $secrets "account" (include "skald.serviceAccountName" .) "directory" "/etc/loki"
   "command" (list "/usr/bin/skald" "serve" "--config.file=/etc/loki/loki.yaml" "--verify-config")) }}
 {{- if .Values.promtail.enabled }}
 {{- $_ := set $pods "collector" (dict "values" .Values.promtail "secrets" $shared "account" (include "skald.collectorName" .) "directory" "/etc/promtail"
@@ -23,7 +31,13 @@ stringData:
   loki.yaml: {{ include "skald.config" . | quote }}
   overrides.yaml: {{ toYaml .Values.loki.runtimeConfig | quote }}
   users.yaml: {{ include "skald.authFile" . | default "{}" | quote }}
+  # These stand in for the gossip key and the token for /metrics, which this upgrade may be the first to generate.
+  key: {{ repeat 64 "0" | quote }}
+  token: {{ repeat 64 "0" | quote }}
   promtail.yaml: {{ include "skald.collectorConfig" . | quote }}
+  {{- range $key, $value := $credentials }}
+  {{ $key }}: {{ quote $value }}
+  {{- end }}
 {{- range $component, $pod := $pods }}
 {{- $values := $pod.values }}
 {{- $job := include "skald.jobValues" $ | fromYaml }}
@@ -62,7 +76,7 @@ spec:
     - name: verify
       {{- include "skald.containerFields" (list $ $job "") | nindent 6 }}
       command: {{ concat $pod.command ($values.extraArgs | default list) | toJson }}
-      env: {{ $values.extraEnv | default list | toJson }}
+      env: {{ concat ($pod.variables | default list) ($values.extraEnv | default list) | default list | toJson }}
       envFrom: {{ $values.extraEnvFrom | default list | toJson }}
       volumeMounts:
         {{- range $volume, $_ := $pod.secrets }}

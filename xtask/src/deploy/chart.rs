@@ -10,7 +10,7 @@ use skald_harness::workspace;
 
 use super::kubernetes::{OLDEST_VERSION, SchemaValidator, check_rendered, has_custom_resource, parse};
 use super::references::Manifests;
-use super::{Report, cost};
+use super::{Report, cost, installed};
 
 pub(super) const CHART: &str = "deploy/helm";
 const CASES: &str = "deploy/tests/chart-values.yaml";
@@ -68,6 +68,8 @@ struct Case {
     /// Arguments of `helm template`.
     arguments: Vec<String>,
     values: serde_json::Map<String, Value>,
+    /// The values of a release that the case upgrades.
+    installed: Option<serde_json::Map<String, Value>>,
     /// Strings that the manifests must contain.
     renders: Vec<String>,
     /// Strings that the manifests must not contain.
@@ -121,14 +123,9 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
 }
 
 fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -> Result<()> {
-    let values = tempfile::NamedTempFile::new()?;
-    serde_json::to_writer(&values, &case.values)?;
-    let values_flag = format!("--values={}", values.path().display());
-    let arguments: Vec<_> = case.arguments.iter().chain([&values_flag]).map(String::as_str).collect();
-
     let name = &case.name;
     let must_render = case.fails_with.is_empty();
-    let (text, expected) = match render(&arguments) {
+    let (text, expected) = match render_case(case) {
         Ok(text) if must_render => {
             let processes = check_rendered(report, schemas, name, &text)?;
             if !case.has_external_files {
@@ -153,8 +150,27 @@ fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -
     Ok(())
 }
 
+fn render_case(case: &Case) -> Result<String> {
+    let arguments: Vec<_> = case.arguments.iter().map(String::as_str).collect();
+    let Some(installed_values) = &case.installed else { return render_values(&case.values, &arguments) };
+
+    let objects = parse(&render_values(installed_values, &[])?)?;
+    installed::serve(&objects, |url| {
+        let upgrade = ["--is-upgrade", "--dry-run=server", "--disable-openapi-validation"];
+        let cluster = ["--kubeconfig=/dev/null", "--kube-apiserver", url];
+        render_values(&case.values, &[&arguments[..], &upgrade, &cluster].concat())
+    })
+}
+
+fn render_values(values: &serde_json::Map<String, Value>, arguments: &[&str]) -> Result<String> {
+    let file = tempfile::NamedTempFile::new()?;
+    serde_json::to_writer(&file, values)?;
+    render(&[arguments, &[&format!("--values={}", file.path().display())]].concat())
+}
+
 fn render(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("helm");
     command.args(["template", "loki", CHART, "--namespace=logging", "--kube-version", OLDEST_VERSION]);
+    command.env("KUBECACHEDIR", workspace::target_dir().join("kube-cache"));
     workspace::output(command.args(arguments).current_dir(workspace::root()))
 }

@@ -7,9 +7,12 @@ use serde_json::Value;
 use skald_harness::{python, workspace};
 
 use super::Report;
-use super::settings::{Binary, Process};
+use super::references::elements;
+use super::settings::{Binary, GENERATED_KEY, Process};
 
 const PROJECTS: [&str; 2] = ["docker-compose.yml", "deploy/docker/compose.single.yaml"];
+/// The file that the service `metrics-token` writes to a volume.
+const METRICS_TOKEN: &str = "/run/skald-metrics/token";
 
 pub(super) fn check(report: &mut Report) -> Result<()> {
     let Some(compose) = find_compose() else {
@@ -84,6 +87,12 @@ fn parse_process(name: String, service: &Value) -> Result<Process> {
     let text = std::fs::read_to_string(workspace::root().join(source))
         .with_context(|| format!("failed to read {source}"))?;
 
+    let mut files = vec![(target.to_owned(), text)];
+    let mut directories = elements(&service["volumes"]).filter_map(|mount| mount["target"].as_str());
+    if directories.any(|directory| METRICS_TOKEN.starts_with(directory)) {
+        files.push((METRICS_TOKEN.to_owned(), GENERATED_KEY.to_owned()));
+    }
+
     Ok(Process {
         binary: if service["entrypoint"].is_null() { Binary::Skald } else { Binary::Collector },
         name,
@@ -91,6 +100,6 @@ fn parse_process(name: String, service: &Value) -> Result<Process> {
             .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
             .collect(),
         arguments,
-        files: vec![(target.into(), text)],
+        files,
     })
 }

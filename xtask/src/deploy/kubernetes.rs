@@ -9,7 +9,7 @@ use skald_config::yaml;
 use skald_harness::python;
 
 use super::references::{Manifests, Workload, elements};
-use super::settings::{Binary, Process};
+use super::settings::{Binary, GENERATED_KEY, Process};
 use super::{Report, pod_security};
 
 /// The oldest Kubernetes version that the manifests support. They are also validated against the newest
@@ -153,6 +153,12 @@ fn mounted_files(manifests: &Manifests, workload: Workload<'_>, container: &Valu
             files.extend(data.filter_map(|(key, text)| {
                 Some((format!("{}/{key}", mount["mountPath"].as_str()?), text.as_str()?.to_owned()))
             }));
+        }
+
+        // The chart selects single keys only from the Secret that its Job fills.
+        for path in elements(&volume["secret"]["items"]).filter_map(|item| item["path"].as_str()) {
+            let directory = mount["mountPath"].as_str().unwrap_or_default();
+            files.push((format!("{directory}/{path}"), GENERATED_KEY.to_owned()));
         }
     }
     files

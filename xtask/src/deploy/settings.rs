@@ -5,6 +5,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+/// Stands in for a key or token that a deployment generates when it starts.
+pub(super) const GENERATED_KEY: &str = "0123456789abcdef0123456789abcdef";
+
 /// A binary that can verify its configuration without starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Binary {
@@ -49,7 +52,10 @@ impl Process {
         command
             .args(self.arguments.iter().map(|argument| rewrite_paths(argument, &path_map)))
             .arg(verify_flag);
-        command.env_clear().envs(self.environment.iter().map(|(name, value)| (name, value)));
+        // A container gets these from a Secret or from its identity. The check must never ask this machine's cloud for them.
+        command.env_clear().env("AWS_EC2_METADATA_DISABLED", "true");
+        command.env("AWS_ACCESS_KEY_ID", "skald").env("AWS_SECRET_ACCESS_KEY", GENERATED_KEY);
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         let output = command.output().with_context(|| format!("failed to start {}", binary.display()))?;
 
         if output.status.success() {

@@ -87,6 +87,14 @@ groups:
     annotations:
       summary: Compaction does not succeed; queries slow down and retention is not applied
       runbook: docs/runbooks.md#skaldcompactionfailing
+  - alert: SkaldIngestersMissing
+    # This outlasts a slow restart.
+    expr: max by (namespace) (skald_health_finding{fault="ingesters_missing"})
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: Too few ingesters are running, so new entries have less redundancy than configured
+      runbook: docs/runbooks.md#skaldingestersmissing
   - alert: SkaldMemberStandingDown
     expr: max by (namespace, member) (skald_health_finding{fault="standing_down"})
     for: 5m
@@ -128,6 +136,21 @@ groups:
     annotations:
       summary: "Tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason }}"
       runbook: docs/runbooks.md#skaldentriesrejected
+  - alert: SkaldPushesUnauthorized
+    # An agent waits for minutes between its retries. A stranger's single push ends before this fires.
+    expr: max by (namespace) (max_over_time(skald_health_finding{fault="pushes_unauthorized"}[5m]))
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: Pushes keep getting 401 or 403, so their logs are not stored; run skald status for the sender
+      runbook: docs/runbooks.md#skaldpushesunauthorized
+  - alert: SkaldRemoteWriteFailing
+    expr: max by (namespace) (skald_health_finding{fault="remote_write_failing"})
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The samples of recording rules do not reach their endpoint; run skald status for the error
+      runbook: docs/runbooks.md#skaldremotewritefailing
 
   # --- Symptoms, for the faults that no finding explains
   - alert: SkaldProcessDown
@@ -210,13 +233,14 @@ groups:
       runbook: docs/runbooks.md#skaldalertingstalled
   - alert: SkaldRulesNotLoaded
     expr: |
-      min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+      (min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+        or on (namespace) max by (namespace) (skald_health_finding{fault="rules_not_loaded"}))
         unless on (namespace) namespace:skald_outage:max5m == 1
         unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated"
+      summary: "{{ or $labels.job \"Skald\" }}: some rules cannot be loaded, and may not be evaluated"
       runbook: docs/runbooks.md#skaldrulesnotloaded
   - alert: SkaldRulesFail
     expr: |
@@ -272,6 +296,14 @@ groups:
       runbook: docs/runbooks.md#skaldcollectorstalled
 
   # --- Losses, which the end of an outage does not undo
+  - alert: SkaldEntriesLost
+    # A server that starts before its predecessor has stopped suspects a loss for some seconds.
+    expr: max by (namespace) (skald_health_finding{fault="entries_lost"})
+    for: 3m
+    labels: {severity: critical}
+    annotations:
+      summary: Acknowledged entries may have been lost with a write-ahead log; run skald status for the period
+      runbook: docs/runbooks.md#skaldentrieslost
   - alert: SkaldRulesMissed
     expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m])) > 0
     labels: {severity: warning}

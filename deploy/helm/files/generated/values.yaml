@@ -1,5 +1,5 @@
 # docs/helm-values.md lists the values that every workload accepts, and docs/from-loki.md maps those of Loki's chart to these.
-# docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
+# docs/kubernetes.md describes the layouts. The default is one pod that keeps all logs on a persistent volume.
 
 # Monolithic: each pod runs all components.
 # Distributed: one workload per component. Clients connect to the query frontend.
@@ -59,8 +59,9 @@ loki:
     azure: {}
   # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
   # ingester_client, querier, frontend, query_range, storage_config, tracing and analytics.
-  limits_config:
-    retention_period: 168h
+  #
+  # Without `retention_period`, a new release keeps all logs, and an upgrade keeps the period of the installed release.
+  limits_config: {}
   compactor:
     retention_enabled: true
   # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`, or `channels` and `ui_url` (docs/alerting.md).
@@ -92,7 +93,8 @@ loki:
 # false.
 tenant: fake
 # Further tenants, each with its namespaces (regular expressions), such as `team-a: [training, "team-a-.*"]`. The collector
-# sends them the logs and events of those namespaces, and each gets the alerts of monitoring.rules.
+# sends them the logs and events of those namespaces, and each gets the alerts of monitoring.rules. A PrometheusRule
+# in one of those namespaces runs in that tenant.
 tenants: {}
 
 # Built-in authentication (docs/access.md; docs/teams.md has an example). Set `users`, `tokens` and `groups` in the
@@ -103,9 +105,8 @@ auth:
   # Grants for the groups of the `oidc` provider.
   groups: []
   existingSecret: ""
-  # Closes /metrics. A Secret whose key `token` is a token with the `operate` permission, which the PodMonitor sends.
-  # monitoring.stack needs a copy of it in monitoring.namespace, and then scrapes only the release's namespace.
-  # Needed with `selectors` or loki.lbac.enabled, which also close /metrics.
+  # With accounts, /metrics needs a token, which the chart generates for the PodMonitor and for monitoring.stack. To use
+  # your own, name a Secret whose key `token` is a token with the `metrics` permission, in the namespace of each of the two.
   metricsSecret: ""
   # Single sign-on (docs/sso.md). Also accepts the other keys of Skald's `auth.oidc`, such as audiences, client_id,
   # scopes and groups_claim.
@@ -132,7 +133,7 @@ gossip:
   # A Secret with the gossip signing key under the key `key`. If unset, a random key is generated.
   existingSecret: ""
 
-# The Job that generates the keys of gossip and of the bundled object store, unless you provide them. It needs sh and curl.
+# The Job that generates the keys and tokens that you do not provide. It needs sh and curl.
 keyGenerator:
   image:
     registry: docker.io
@@ -156,6 +157,9 @@ rbac:
 # The Service that clients connect to. Its name and ports (3100, and 4317 for OTLP over gRPC) are the same in every layout.
 service:
   type: ClusterIP
+  # Without `auth`, a NodePort, a LoadBalancer, an Ingress or a route must say what keeps strangers out: `proxy` if a proxy
+  # authenticates every request, or `network` if only people who may read all logs can reach it.
+  protectedBy: ""
   annotations: {}
   # Prefers pods in the client's zone, from Kubernetes 1.31 on. It also applies to the gateway's and the components' Services.
   trafficDistribution: PreferClose
@@ -163,12 +167,15 @@ service:
 
 ingress:
   enabled: false
+  # As for `service`.
+  protectedBy: ""
   ingressClassName: ""
   annotations: {}
   hosts: []
   tls: []
 
 # Gateway API HTTPRoutes, such as `main: {enabled: true, parentRefs: [{name: public}], hostnames: [logs.example.com]}`.
+# Each accepts `protectedBy`, as `service` does.
 route: {}
 
 # Restricts ingress traffic only. Egress, such as to object storage and the OIDC provider, is unrestricted.
@@ -324,6 +331,7 @@ monitoring:
     interval: 15s
     labels: {}
   # Deploys Grafana (NodePort 30504, login admin/admin) and Prometheus. Intended for test clusters.
+  # With accounts, Grafana's password is generated (docs/kubernetes.md).
   stack:
     enabled: false
     grafana:

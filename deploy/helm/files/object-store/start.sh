@@ -20,6 +20,20 @@ prepare() {
 }
 prepare &
 
+# The metrics have the names of Skald's own, so the alert SkaldDiskFilling also covers this volume.
+report_usage() {
+    metrics=/run/object-store/metrics
+    while :; do
+        df -Pk /data | tail -n 1 | {
+            read -r _ _ used available _
+            echo "loki_storage_bytes_used $((used * 1024))"
+            echo "loki_storage_bytes_total $(((used + available) * 1024))"
+        } >$metrics.new && chmod 644 $metrics.new && mv $metrics.new $metrics
+        sleep 30
+    done
+}
+report_usage &
+
 exec weed server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 \
     -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 -volume.preStopSeconds=0 \
     -filer -s3 -s3.port=8334 -s3.localSocket="$socket" -s3.iam=false -s3.port.iceberg=0 "$@"
