@@ -60,6 +60,12 @@ pub(crate) struct Context {
     throttle: LogThrottle,
 }
 
+/// Returns the key whose owner monitors the runs of `tenant`. Only that ruler [hears](Dependencies::on_runs) that the tenant
+/// has runs, so their notifications must have the same key.
+pub fn owner_key(tenant: &TenantId) -> &str {
+    tenant.as_str()
+}
+
 impl Context {
     pub(crate) fn new(
         interval: Duration,
@@ -89,7 +95,7 @@ impl Context {
     }
 
     pub(crate) fn owns(&self, tenant: &TenantId) -> bool {
-        self.services.ownership.owns(tenant.as_str())
+        self.services.ownership.owns(owner_key(tenant))
     }
 
     pub(crate) async fn stored_tenants(&self) -> Result<Vec<TenantId>> {

@@ -56,7 +56,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 pub use crate::backlog::Backlog;
 use crate::context::Context;
-pub use crate::context::{Dependencies, Listener};
+pub use crate::context::{Dependencies, Listener, owner_key};
 pub use crate::feed::{Changes, Cursor, Feed, LateArrival};
 pub use crate::news::{Arrival, Backlogs, Novelty, Source};
 use crate::tenant::{Inbox, Tenant};

@@ -19,7 +19,7 @@ use crate::memory::{Reservation, TenantMemory};
 use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
-use crate::subscription::{BUILT_IN_NAME, BUILT_IN_NAMESPACE, Subscription};
+use crate::subscription::{BUILT_IN_NAMESPACE, Subscription};
 
 pub(crate) use notify::{LOSS_ANNOTATION, notification_id, without_own};
 pub(crate) use run::{GroupContext, GroupRunner};
@@ -52,9 +52,8 @@ pub(crate) struct GroupId {
 }
 
 impl GroupId {
-    /// Returns the key used to shard groups across rulers.
+    /// Returns a text that identifies the group. Schedules and the IDs of notifications derive from it, so it must not change.
     pub(crate) fn key(&self) -> String {
-        // Only the ruler that monitors the tenant knows that it has runs.
         if self.is_built_in() {
             return self.tenant.to_string();
         }
@@ -94,12 +93,12 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Returns the key that decides which ruler evaluates the group. One ruler has all subscriptions to the runs of a tenant, so that it can
-    /// drop the duplicates among their notifications.
+    /// Returns the key that decides which ruler evaluates the group. The ruler that monitors the runs of a tenant has all
+    /// subscriptions to them, including the built-in one, so that it can drop the duplicates among their notifications.
     pub(crate) fn owner_key(&self) -> String {
         let mut subscriptions = self.rules.iter().filter_map(|rule| rule.subscription.as_ref());
         if subscriptions.any(Subscription::is_for_runs) {
-            format!("{}/{BUILT_IN_NAMESPACE}/{BUILT_IN_NAME}", self.id.tenant)
+            skald_monitor::owner_key(&self.id.tenant).to_owned()
         } else {
             self.id.key()
         }
