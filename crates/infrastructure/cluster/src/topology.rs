@@ -136,6 +136,11 @@ impl View {
         self
     }
 
+    /// Returns the periods of [`Self::with_lost_periods`], in order and without overlaps.
+    pub fn lost_periods(&self) -> &[TimeRange] {
+        &self.lost_periods
+    }
+
     /// Returns a warning for each lost period that overlaps `range`. An entry can be ahead of its push by the tenant's
     /// `creation_grace_period`, which extends the periods. A warning has no comma, so that an HTTP header can list several.
     pub fn loss_warnings(&self, range: TimeRange, creation_grace_period: Duration) -> Vec<String> {

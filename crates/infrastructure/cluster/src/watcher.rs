@@ -33,7 +33,8 @@ pub struct KnownMember {
     pub alive: bool,
     /// Whether its heartbeats are overdue, though perhaps not for long enough to call it dead.
     pub is_silent: bool,
-    /// When this process last saw a heartbeat from the member; 0 if it never did.
+    /// When this process last saw a heartbeat from the member; 0 if it never did. Heartbeats after the member has left
+    /// do not count, so this then tells when it left.
     pub last_heartbeat: Timestamp,
 }
 
@@ -160,7 +161,10 @@ impl Watcher {
                 seen_at: now,
             });
             if last.counter != counter {
-                *last = LastHeartbeat { counter, changed_at: wall_clock, seen_at: now };
+                // The process of an ingester can go on after it was taken out of service.
+                let has_left = node.info.as_ref().is_some_and(|info| !info.state.is_running());
+                let changed_at = if has_left { last.changed_at } else { wall_clock };
+                *last = LastHeartbeat { counter, changed_at, seen_at: now };
             }
         }
     }
@@ -299,6 +303,17 @@ mod tests {
         assert_eq!(forgotten_after(member(), REMEMBERED_FOR), 0);
         assert_eq!(forgotten_after(Vec::new(), REMEMBERED_FOR), 1);
         assert_eq!(forgotten_after(Vec::new(), 2 * REMEMBERED_FOR), 0);
+    }
+
+    #[test]
+    fn heartbeats_of_a_member_that_has_left_do_not_count() {
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
+        let now = Instant::now();
+        for (count, state) in [(1, State::Active), (2, State::Leaving), (3, State::Left), (4, State::Left)] {
+            let heartbeat = serde_json::from_value(serde_json::json!(count)).unwrap();
+            watcher.update(vec![ObservedNode { heartbeat, ..observed("a", 1, state, true) }], now, count);
+        }
+        assert_eq!(watcher.known_members()[0].last_heartbeat, 2);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub enum Fault {
     ClockSkew,
     /// No member runs a role.
     RoleMissing,
+    /// Fewer ingesters, or ingesters in fewer zones, are running than replication needs.
+    IngestersMissing,
     /// An ingester cannot flush.
     FlushFailing,
     /// A compactor cannot finish its passes over a table.
@@ -40,16 +42,24 @@ pub enum Fault {
     PushesFailing,
     /// A block of a table is missing or corrupt.
     BlockDamaged,
+    /// Acknowledged entries may have been lost with a WAL.
+    EntriesLost,
     /// A file that is reloaded while the process runs has become invalid.
     FileInvalid,
+    /// A rule file, a Kubernetes object with rules or a stored rule group cannot be loaded.
+    RulesNotLoaded,
     /// A channel or an Alertmanager does not accept messages.
     ReceiverFailing,
     /// The last evaluation of a rule has failed.
     RuleFailing,
+    /// The samples of recording rules do not reach their endpoint.
+    RemoteWriteFailing,
     /// A tenant sends more than its limits allow.
     RateLimited,
     /// A tenant sends lines that will never be accepted.
     PushesRejected,
+    /// Pushes get 401 or 403 before their tenant is known.
+    PushesUnauthorized,
     /// A fault that only a later release knows.
     #[serde(other)]
     Other,
@@ -88,6 +98,8 @@ pub struct Report {
     pub name: String,
     /// The time on its clock.
     pub now: Timestamp,
+    /// The replication factor with which it sends or stores pushes. 0 if it does neither, or is not part of a cluster.
+    pub replication_factor: usize,
     /// Its conditions, if they were asked for.
     pub conditions: Vec<Condition>,
     /// The dead members that an operator has told it to forget.

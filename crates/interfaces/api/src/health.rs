@@ -10,6 +10,7 @@
 //! makes at most one call to each other member.
 
 mod diagnose;
+mod redundancy;
 #[cfg(test)]
 mod tests;
 mod wording;
@@ -28,16 +29,17 @@ use skald_http::response::json_response;
 use skald_ingestion_rules::credentials;
 use skald_model::health::RejectionList;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, Result, TimeRange, Timestamp};
+use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
 use skald_rpc::health::{Fault, Inquiry, Report, Reporter};
 use skald_runtime::Clock;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::diagnose::{Answer, Diagnosis, Observation, diagnose, without_replaced};
-use crate::cluster::{MemberStatus, Members};
+use crate::cluster::{MemberStatus, Members, Startup};
 use crate::handlers::active_queries::proxy_scope;
 use crate::push::rejections::{self, RejectionLog};
+use crate::push::unauthorized::UnauthorizedPushes;
 use crate::request::context::RequestContext;
 
 /// How long a member may take to answer. Clients expect the result within five seconds.
@@ -71,6 +73,7 @@ type LastDiagnosis = Mutex<Option<(Instant, Arc<Diagnosis>)>>;
 pub(crate) struct LocalReporter {
     pub(crate) process: Arc<dyn Reporter>,
     pub(crate) rejections: Arc<RejectionLog>,
+    pub(crate) unauthorized: Arc<UnauthorizedPushes>,
 }
 
 /// `GET /api/v1/status/all`: the findings of all tenants, or of those that a proxy names.
@@ -86,14 +89,14 @@ pub(crate) async fn status_for_operator(inspector: Arc<Inspector>, request: Requ
         return status(inspector, request).await;
     }
 
-    let diagnosis = inspector.diagnosis(&Inquiry::Conditions).await;
+    let diagnosis = inspector.diagnosis(&Inquiry::Conditions).await?;
     Ok(json_response(&serde_json::json!(wording::for_operator(&diagnosis))))
 }
 
 /// `GET /api/v1/status`. On a server without tenants or accounts, the caller is also the operator.
 pub(crate) async fn status(inspector: Arc<Inspector>, request: RequestContext) -> HandlerResult {
     let tenants = visible_tenants(&request)?;
-    let diagnosis = inspector.diagnosis(&Inquiry::Conditions).await;
+    let diagnosis = inspector.diagnosis(&Inquiry::Conditions).await?;
     let health = if request.shared.config.auth_enabled || tenants.is_empty() {
         wording::for_tenants(&diagnosis, &tenants)
     } else {
@@ -142,9 +145,9 @@ impl Inspector {
         }
     }
 
-    /// Returns the findings in Prometheus' text format. They name no tenant.
+    /// Returns the findings in Prometheus' text format. They name no tenant. There are no series while they are unknown.
     pub(crate) async fn metrics(&self) -> String {
-        let diagnosis = self.diagnosis(&Inquiry::Faults).await;
+        let Ok(diagnosis) = self.diagnosis(&Inquiry::Faults).await else { return String::new() };
         let mut series = Vec::new();
         for problem in &diagnosis.problems {
             let fault = problem.fault.name();
@@ -174,7 +177,14 @@ impl Inspector {
         text
     }
 
-    async fn diagnosis(&self, inquiry: &Inquiry) -> Arc<Diagnosis> {
+    async fn diagnosis(&self, inquiry: &Inquiry) -> Result<Arc<Diagnosis>> {
+        // It would blame the members that it has not met yet.
+        if self.members.startup() == Startup::Discovering {
+            return Err(Error::unavailable(
+                "this member is starting, and does not know the other members yet",
+            ));
+        }
+
         let (last, max_age) = match inquiry {
             Inquiry::Faults => (&self.for_scrapes, SCRAPE_MAX_AGE),
             _ => (&self.for_requests, REQUEST_MAX_AGE),
@@ -183,15 +193,15 @@ impl Inspector {
         if let Some((finished_at, diagnosis)) = &*last
             && finished_at.elapsed() < max_age
         {
-            return diagnosis.clone();
+            return Ok(diagnosis.clone());
         }
 
         let members = without_replaced([self.members.members(), self.members.forgotten()].concat());
-        let mut diagnosis = diagnose(&self.observe(members, inquiry).await);
+        let mut diagnosis = diagnose(&self.observe(members, inquiry).await, self.clock.now());
         self.date_by_sightings(&mut diagnosis);
         let diagnosis = Arc::new(diagnosis);
         *last = Some((Instant::now(), diagnosis.clone()));
-        diagnosis
+        Ok(diagnosis)
     }
 
     /// Gives each problem whose beginning is unknown, such as a full disk, the time when this member first found it.
@@ -257,6 +267,7 @@ impl Reporter for LocalReporter {
 
         let conditions = &mut report.conditions;
         conditions.extend(self.rejections.conditions(report.now));
+        conditions.extend(self.unauthorized.condition(report.now));
         conditions.sort_by_key(|condition| (condition.fault, condition.since));
         if *inquiry == Inquiry::Faults {
             conditions.dedup_by_key(|condition| condition.fault);

@@ -11,3 +11,4 @@ pub(crate) mod rejections;
 mod report;
 pub(crate) mod state;
 pub(crate) mod text;
+pub(crate) mod unauthorized;

@@ -41,6 +41,7 @@ use crate::health::{Inspector, LocalReporter};
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::otlp;
 use crate::push::state::PushState;
+use crate::push::unauthorized::{self, PushCounter};
 use crate::request::context::{self, Handler, Shared};
 use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
 use crate::routes::{self, RouteEntry};
@@ -165,7 +166,11 @@ impl Builder {
             encoders: Arc::new(WorkPool::new(0)),
         });
 
-        let reporter = Arc::new(LocalReporter { process: deps.reporter.clone(), rejections: Arc::default() });
+        let reporter = Arc::new(LocalReporter {
+            process: deps.reporter.clone(),
+            rejections: Arc::default(),
+            unauthorized: Arc::default(),
+        });
         let inspector = Arc::new(Inspector::new(deps.members.clone(), reporter.clone(), deps.clock.clone()));
         Ok(Self {
             router: Router::new(),
@@ -209,7 +214,10 @@ impl Builder {
             };
 
             for RouteEntry { route, bind } in routes::distributor_routes() {
-                self.add_route(route, self.reporter.rejections.clone().observe(bind(push.clone())));
+                self.add_route(
+                    route,
+                    self.reporter.rejections.clone().observe(bind(push.clone()), deps.members.clone()),
+                );
             }
         }
 
@@ -302,6 +310,8 @@ impl Builder {
             .fallback(not_found.layer(guard.clone()))
             .method_not_allowed_fallback(method_not_allowed.layer(guard));
 
+        let counter =
+            PushCounter::new(self.reporter.unauthorized.clone(), self.shared.clock.clone(), &self.routes);
         // Each layer wraps the earlier ones, so a request passes through the layers from last to first.
         if let Some(cors) = browser_guard::cors(&self.shared.config) {
             router = router.layer(cors);
@@ -309,6 +319,7 @@ impl Builder {
         router = router
             .layer(from_fn_with_state(BrowserGuard::new(&self.shared.config), browser_guard::check))
             .layer(from_fn_with_state(auditor, audit::record))
+            .layer(from_fn_with_state(counter, unauthorized::count))
             .layer(from_fn(otlp::encode_errors));
 
         if self.shared.config.compress_responses {

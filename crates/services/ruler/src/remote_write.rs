@@ -5,6 +5,7 @@
 //! limits.
 
 mod client;
+mod failures;
 mod proto;
 mod wal;
 
@@ -17,7 +18,8 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use prost::Message as _;
 use skald_model::{TenantId, TenantLimits, Timestamp};
-use skald_runtime::{CancellationToken, KeyedLogThrottle, LogThrottle, Tasks, sanitize_file_name};
+use skald_rpc::health::Condition;
+use skald_runtime::{CancellationToken, Clock, KeyedLogThrottle, LogThrottle, Tasks, sanitize_file_name};
 
 use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
 use crate::memory::Budget;
@@ -25,6 +27,7 @@ use crate::metrics::WriteMetrics;
 use crate::query_client::Sample;
 use crate::schedule::MILLISECOND;
 use client::WriteClient;
+use failures::Failures;
 use proto::{TimeSeries, WriteRequest};
 use wal::Wal;
 
@@ -43,6 +46,7 @@ pub(crate) struct RemoteWriter {
     metrics: WriteMetrics,
     memory: Budget,
     tenants: Mutex<HashMap<TenantId, Arc<TenantWriter>>>,
+    failures: Arc<Failures>,
     error_throttle: LogThrottle,
     discard_throttle: KeyedLogThrottle,
 }
@@ -51,6 +55,8 @@ pub(crate) struct RemoteWriter {
 struct TenantWriter {
     wal: Arc<Wal>,
     clients: Vec<Arc<WriteClient>>,
+    /// Why the other clients could not be created, by name.
+    invalid_clients: BTreeMap<String, String>,
     /// The configuration that `clients` was built from.
     configs: ClientConfigs,
     stop: CancellationToken,
@@ -62,6 +68,7 @@ impl RemoteWriter {
     pub(crate) fn new(
         wal_config: &WalConfig,
         config: &RemoteWriteConfig,
+        clock: Arc<dyn Clock>,
         limits: Arc<dyn TenantLimits>,
         tasks: Tasks,
         metrics: WriteMetrics,
@@ -75,6 +82,7 @@ impl RemoteWriter {
             metrics,
             memory,
             tenants: Mutex::default(),
+            failures: Failures::new(clock),
             error_throttle: LogThrottle::default(),
             discard_throttle: KeyedLogThrottle::default(),
         })
@@ -107,12 +115,18 @@ impl RemoteWriter {
         match result {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
+                self.failures.wal(tenant).fail(&error);
                 if let Some(repeats) = self.error_throttle.record() {
                     tracing::error!(%tenant, %error, repeats, "failed to append to ruler WAL, dropping samples");
                 }
             }
             Err(error) => tracing::error!(%tenant, %error, "ruler WAL append task failed, dropping samples"),
         }
+    }
+
+    /// Returns a condition for each client whose last request has failed, and for each WAL that cannot be written.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        self.failures.conditions()
     }
 
     /// Warns if the samples of the recording rule `rule` have nowhere to go.
@@ -132,6 +146,9 @@ impl RemoteWriter {
 
     fn append_blocking(&self, tenant: &TenantId, samples: &[Sample], time: Timestamp) -> io::Result<()> {
         let Some(writer) = self.tenant_writer(tenant) else { return Ok(()) };
+        for (name, error) in &writer.invalid_clients {
+            self.failures.client(tenant, name).fail(error);
+        }
         let time_ms = time.div_euclid(MILLISECOND);
 
         let mut record = vec![];
@@ -144,6 +161,7 @@ impl RemoteWriter {
             }
         }
 
+        self.failures.wal(tenant).succeed();
         self.metrics.appended.with_label_values(&[tenant.as_str()]).inc_by(samples.len() as u64);
         Ok(())
     }
@@ -153,6 +171,7 @@ impl RemoteWriter {
         if let Some(writer) = self.tenants.lock().remove(tenant) {
             writer.stop.cancel();
         }
+        self.failures.clear(tenant);
 
         let directory = self.wal_config.dir.join(tenant.as_str());
         match skald_runtime::blocking(|| std::fs::remove_dir_all(directory))
@@ -183,6 +202,7 @@ impl RemoteWriter {
         let mut wal = None;
         if let Some(old) = tenants.remove(tenant) {
             old.stop.cancel();
+            self.failures.clear(tenant);
             self.metrics.ready.with_label_values(&[tenant.as_str()]).set(0);
             wal = Some(old.wal.clone());
         }
@@ -191,12 +211,23 @@ impl RemoteWriter {
         }
 
         let directory = self.wal_config.dir.join(tenant.as_str());
-        let wal = wal.or_else(|| open_wal(tenant, &directory));
+        let wal = wal.or_else(|| self.open_wal(tenant, &directory));
         self.metrics.ready.with_label_values(&[tenant.as_str()]).set(i64::from(wal.is_some()));
 
         let writer = Arc::new(self.start_clients(tenant, wal?, configs, &directory));
         tenants.insert(tenant.clone(), writer.clone());
         Some(writer)
+    }
+
+    fn open_wal(&self, tenant: &TenantId, directory: &Path) -> Option<Arc<Wal>> {
+        match Wal::open(directory) {
+            Ok(wal) => Some(Arc::new(wal)),
+            Err(error) => {
+                tracing::error!(%tenant, directory = %directory.display(), %error, "failed to open ruler WAL");
+                self.failures.wal(tenant).fail(&error);
+                None
+            }
+        }
     }
 
     /// Spawns one task per remote write client.
@@ -209,14 +240,25 @@ impl RemoteWriter {
     ) -> TenantWriter {
         let stop = CancellationToken::new();
         let mut clients = vec![];
+        let mut invalid_clients = BTreeMap::new();
         for (name, config) in &configs {
             let position_file = directory.join(format!("{}.position", sanitize_file_name(name)));
             let add_org_id = self.config.add_org_id_header;
-            match WriteClient::new(name, config, tenant.as_str(), add_org_id, position_file, &self.metrics) {
+            let step = self.failures.client(tenant, name);
+            match WriteClient::new(
+                name,
+                config,
+                tenant.as_str(),
+                add_org_id,
+                position_file,
+                step,
+                &self.metrics,
+            ) {
                 Ok(client) => clients.push(Arc::new(client)),
                 Err(error) => {
                     let error = error.to_string();
                     tracing::error!(%tenant, client = name, error, "failed to create remote write client");
+                    invalid_clients.insert(name.clone(), error);
                 }
             }
         }
@@ -235,7 +277,7 @@ impl RemoteWriter {
                 }
             });
         }
-        TenantWriter { wal, clients, configs, stop }
+        TenantWriter { wal, clients, invalid_clients, configs, stop }
     }
 
     /// Returns the global client configurations with the tenant's overrides applied.
@@ -281,16 +323,6 @@ impl RemoteWriter {
             for client in writer.clients.iter().filter(|client| client.position() <= min_position) {
                 client.record_dropped(samples);
             }
-        }
-    }
-}
-
-fn open_wal(tenant: &TenantId, directory: &Path) -> Option<Arc<Wal>> {
-    match Wal::open(directory) {
-        Ok(wal) => Some(Arc::new(wal)),
-        Err(error) => {
-            tracing::error!(%tenant, directory = %directory.display(), %error, "failed to open ruler WAL");
-            None
         }
     }
 }

@@ -89,6 +89,7 @@ pub struct Ruler {
     evaluations: Tasks,
     /// Tenants that are due for a sync.
     changed_tenants: Mutex<BTreeSet<TenantId>>,
+    load_errors: conditions::LoadErrors,
     /// The tenants that get the built-in subscription.
     tenants_with_runs: Mutex<BTreeSet<TenantId>>,
     /// Set if a monitor of runs works beside this ruler.
@@ -152,6 +153,7 @@ impl Ruler {
             metrics,
             evaluations: Tasks::new(),
             changed_tenants: Mutex::default(),
+            load_errors: conditions::LoadErrors::default(),
             wake: Notify::new(),
             tenants_with_runs: Mutex::default(),
             edits: watch::Sender::new(0),
@@ -442,6 +444,7 @@ fn group_context(
     let writer = RemoteWriter::new(
         &config.wal,
         &config.remote_write,
+        clock.clone(),
         limits.clone(),
         tasks.clone(),
         metrics.writes.clone(),

@@ -59,6 +59,11 @@ pub trait RuleStore: Send + Sync + 'static {
     /// Fails if the store is unavailable.
     async fn tenants(&self) -> Result<Vec<TenantId>>;
 
+    /// Describes each rule file that the last call of [`Self::tenants`] has found in a place where it has no effect.
+    fn misplaced(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns all groups of a tenant by namespace. With `as_of`, it may answer for an earlier time.
     ///
     /// # Errors

@@ -23,11 +23,27 @@ use crate::request::context::RequestContext;
 
 pub use self::member::MemberStatus;
 
+/// How far this process has come in joining its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Startup {
+    /// It has only just started, and does not know the other members yet.
+    Discovering,
+    /// It has not been ready yet, because it lacks a member or cannot join.
+    Waiting,
+    /// It has been ready.
+    Finished,
+}
+
 /// Cluster membership, as needed by the status endpoints.
 #[async_trait]
 pub trait Members: Send + Sync + 'static {
     /// Returns all known members sorted by name, including those that failed or left.
     fn members(&self) -> Vec<MemberStatus>;
+
+    /// Returns how far this process has come in joining the cluster.
+    fn startup(&self) -> Startup {
+        Startup::Finished
+    }
 
     /// Returns the members that failed or left so long ago that [`Self::members`] no longer lists them.
     fn forgotten(&self) -> Vec<MemberStatus> {

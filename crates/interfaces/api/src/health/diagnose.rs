@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use skald_cluster::{Role, State};
 use skald_config::units::format_duration;
-use skald_model::Timestamp;
 use skald_model::time::SECOND;
+use skald_model::{Timestamp, lost_wal};
 use skald_rpc::health::{Condition, Fault, Report};
 
-use super::REPORT_TIMEOUT;
+use super::{REPORT_TIMEOUT, redundancy};
 use crate::cluster::MemberStatus;
 
 /// Synchronized clocks are far closer than this. Ingesters allow for a few seconds.
@@ -77,8 +77,10 @@ struct Located<'a> {
 ///
 /// A process without a WAL gets a new name at each start. Its successor is a member with the same roles that has started
 /// since its last heartbeat, or at its address. A registered ingester has no successor, because it may hold entries.
+/// The placeholder of a lost WAL is no process, and its ingester has already returned.
 pub(super) fn without_replaced(members: Vec<MemberStatus>) -> Vec<MemberStatus> {
     let mut by_start = members;
+    by_start.retain(|member| member.is_alive || lost_wal::ingester(&member.name).is_none());
     by_start.sort_by_key(|member| member.started_at);
 
     let mut kept = Vec::<MemberStatus>::new();
@@ -102,7 +104,7 @@ pub(super) fn without_replaced(members: Vec<MemberStatus>) -> Vec<MemberStatus> 
 }
 
 /// Returns the root causes. A member that should have answered and has not is always one of them.
-pub(super) fn diagnose(observations: &[Observation]) -> Diagnosis {
+pub(super) fn diagnose(observations: &[Observation], now: Timestamp) -> Diagnosis {
     let observations = &without_dismissed(observations);
     let mut diagnosis = Diagnosis::default();
     let mut conditions = skewed_clocks(observations);
@@ -137,6 +139,9 @@ pub(super) fn diagnose(observations: &[Observation]) -> Diagnosis {
             conditions.push(Located { member: "", condition });
         }
     }
+
+    conditions
+        .extend(redundancy::shortage(observations, now).map(|condition| Located { member: "", condition }));
 
     let hanging = observations.iter().filter(|own| matches!(own.answer, Answer::Timeout)).count();
     diagnosis.may_be_cut_off = hanging > diagnosis.responsive;
@@ -208,20 +213,21 @@ fn without_symptoms(mut conditions: Vec<Located<'_>>) -> Vec<Located<'_>> {
 /// faults, so that no two faults can hide each other.
 fn explains(cause: Fault, symptom: Fault, is_same_member: bool) -> bool {
     use Fault::{
-        BlockDamaged, CompactionFailing, DiskFull, FlushFailing, MemberDown, MemberHanging, PushesFailing,
-        ReceiverFailing, RoleMissing, RuleFailing, StandingDown, StoreRefusing, StoreUnavailable, WalFailing,
+        BlockDamaged, CompactionFailing, DiskFull, FlushFailing, IngestersMissing, MemberDown, MemberHanging,
+        PushesFailing, ReceiverFailing, RoleMissing, RuleFailing, RulesNotLoaded, StandingDown,
+        StoreRefusing, StoreUnavailable, WalFailing,
     };
 
     match (cause, symptom) {
         (DiskFull, WalFailing | StoreUnavailable)
         | (DiskFull | WalFailing | StoreRefusing | StoreUnavailable, FlushFailing | CompactionFailing)
-        // A notification waits for the store and for queries.
-        | (StoreRefusing | StoreUnavailable, ReceiverFailing) => is_same_member,
+        // A notification waits for the store and for queries, and a sync of the rules for the store.
+        | (StoreRefusing | StoreUnavailable, ReceiverFailing | RulesNotLoaded) => is_same_member,
         (StoreRefusing, StoreUnavailable)
         | (MemberHanging | MemberDown | RoleMissing | StoreRefusing | StoreUnavailable, StandingDown)
         | (StandingDown, ReceiverFailing)
         | (StoreRefusing | StoreUnavailable | MemberHanging | MemberDown | RoleMissing | StandingDown | BlockDamaged, RuleFailing) => true,
-        (_, PushesFailing) => cause < PushesFailing && cause != CompactionFailing,
+        (_, PushesFailing) => cause < PushesFailing && !matches!(cause, IngestersMissing | CompactionFailing),
         _ => false,
     }
 }
@@ -251,7 +257,7 @@ impl Diagnosis {
 
 impl Observation {
     /// Returns the fault of a member that should have answered, and has not.
-    fn absence(&self) -> Option<Condition> {
+    pub(super) fn absence(&self) -> Option<Condition> {
         let member = &self.member;
         let (fault, detail) = match &self.answer {
             Answer::Report { .. } => return None,
@@ -280,7 +286,7 @@ impl Observation {
         matches!(self.answer, Answer::Report { .. }) || self.is_in_transition()
     }
 
-    fn last_seen(&self) -> Option<Timestamp> {
+    pub(super) fn last_seen(&self) -> Option<Timestamp> {
         Some(self.member.last_heartbeat).filter(|time| *time != 0)
     }
 }

@@ -5,7 +5,10 @@ use skald_rpc::health::Condition;
 
 use super::*;
 
-const FAULTS: [Fault; 15] = [
+/// Long after the members of the tests have started, and after their last heartbeats.
+const NOW: Timestamp = 1000 * SECOND;
+
+const FAULTS: [Fault; 19] = [
     Fault::DiskFull,
     Fault::WalFailing,
     Fault::StoreRefusing,
@@ -21,6 +24,10 @@ const FAULTS: [Fault; 15] = [
     Fault::RuleFailing,
     Fault::RateLimited,
     Fault::PushesRejected,
+    Fault::EntriesLost,
+    Fault::RulesNotLoaded,
+    Fault::RemoteWriteFailing,
+    Fault::PushesUnauthorized,
 ];
 
 fn member(name: &str, role: Role) -> MemberStatus {
@@ -50,7 +57,7 @@ fn cluster() -> Vec<Observation> {
 }
 
 fn faults(observations: &[Observation]) -> Vec<Fault> {
-    diagnose(observations).problems.iter().map(|problem| problem.fault).collect()
+    diagnose(observations, NOW).problems.iter().map(|problem| problem.fault).collect()
 }
 
 fn stop(observation: &mut Observation) {
@@ -69,7 +76,7 @@ fn outage_of_the_store_is_one_finding() {
         observation.answer = answer(symptoms.map(|fault| Condition::new(fault, "refused")).into(), 0);
     }
 
-    let health = wording::for_operator(&diagnose(&observations));
+    let health = wording::for_operator(&diagnose(&observations, NOW));
     assert_eq!(health.summary, "The object store is down or slow for all members: refused.");
     assert_eq!(health.findings.len(), 1);
 }
@@ -80,7 +87,7 @@ fn names_a_hanging_member_instead_of_its_role() {
     observations[2].answer = Answer::Timeout;
     observations[3].answer = answer(vec![Condition::new(Fault::StandingDown, "no querier responds")], 0);
 
-    let health = wording::for_operator(&diagnose(&observations));
+    let health = wording::for_operator(&diagnose(&observations, NOW));
     let [finding] = health.findings.as_slice() else { panic!("{health}") };
     assert_eq!(finding.members, ["querier-host"]);
     assert_eq!(finding.since.as_deref(), Some("1970-01-01T00:00:10Z"));
@@ -104,12 +111,12 @@ fn member_that_starts_or_leaves_is_no_fault_while_it_lives() {
 fn misses_a_ruler_only_if_there_was_one() {
     let mut observations = cluster();
     stop(&mut observations[5]);
-    assert_eq!(wording::for_operator(&diagnose(&observations)).summary, "No ruler is running.");
+    assert_eq!(wording::for_operator(&diagnose(&observations, NOW)).summary, "No ruler is running.");
 
     observations.pop();
     assert_eq!(faults(&observations), []);
     observations.pop();
-    assert_eq!(wording::for_operator(&diagnose(&observations)).summary, "No compactor is running.");
+    assert_eq!(wording::for_operator(&diagnose(&observations, NOW)).summary, "No compactor is running.");
 }
 
 #[test]
@@ -129,7 +136,7 @@ fn blames_the_clock_that_differs_from_most_even_if_it_is_the_local_one() {
     for observation in &mut observations[1..] {
         observation.answer = answer(Vec::new(), -600 * SECOND);
     }
-    let problems = diagnose(&observations).problems;
+    let problems = diagnose(&observations, NOW).problems;
     assert_eq!(problems[0].members, ["distributor-host"]);
     assert_eq!(problems[0].detail, "distributor-host is 10m ahead of the rest of the cluster");
 }
@@ -177,10 +184,95 @@ fn one_successor_replaces_one_dead_member() {
     assert_eq!(names(vec![MemberStatus { registered_at: 1, ..dead("a") }, started("new", 11)]), ["a", "new"]);
 }
 
+#[test]
+fn placeholder_of_a_lost_wal_is_no_member() {
+    let returned = MemberStatus { registered_at: 1, ..member("a", Role::Ingester) };
+    let name = skald_model::lost_wal::name("a", "7f3a");
+    let placeholder = MemberStatus { name, is_alive: false, ..returned.clone() };
+    assert_eq!(without_replaced(vec![placeholder, returned.clone()]), [returned]);
+}
+
+/// Returns a cluster with an ingester for each of `zones`. The first `stopped` of them have shut down `seconds` ago.
+fn replicated(factor: usize, zones: &[&str], stopped: usize, seconds: i64) -> Vec<Observation> {
+    let mut observations = cluster();
+    observations.retain(|own| !own.member.has_role(Role::Ingester.name()));
+    for (index, zone) in zones.iter().enumerate() {
+        let report = Report { replication_factor: factor, ..Report::default() };
+        let mut ingester = Observation {
+            member: MemberStatus {
+                zone: (*zone).to_owned(),
+                ..member(&format!("{index}-host"), Role::Ingester)
+            },
+            answer: Answer::Report { report, clock_offset: 0 },
+        };
+        if index < stopped {
+            stop(&mut ingester);
+            ingester.member.last_heartbeat = NOW - seconds * SECOND;
+        }
+        observations.push(ingester);
+    }
+    observations
+}
+
+#[test]
+fn misses_ingesters_that_have_stopped_or_never_joined() {
+    let summary =
+        |observations: Vec<Observation>| wording::for_operator(&diagnose(&observations, NOW)).summary;
+    assert_eq!(
+        summary(replicated(3, &[""; 3], 2, 0)),
+        "Too few ingesters are running: common.replication_factor is 3, but the cluster has only 1; stopped: 0-host, 1-host."
+    );
+    assert_eq!(
+        summary(replicated(3, &["a", "a", "b", "b", "c", "c"], 2, 60)),
+        "Too few ingesters are running: none is left in the zone a; stopped: 0-host, 1-host."
+    );
+
+    for observations in
+        [replicated(3, &[""; 3], 1, 60), replicated(3, &[""; 2], 0, 0), replicated(2, &[""; 2], 1, 60)]
+    {
+        assert_eq!(faults(&observations), [Fault::IngestersMissing]);
+        let json = serde_json::to_string(&wording::for_tenants(&diagnose(&observations, NOW), &[])).unwrap();
+        assert!(json.contains("ingesters_missing") && !json.contains("-host"), "{json}");
+    }
+}
+
+#[test]
+fn complete_layouts_and_rolling_restarts_miss_no_ingester() {
+    let layouts = [
+        replicated(1, &[""], 0, 0),
+        replicated(2, &["a", "a"], 0, 0),
+        replicated(3, &["a", "a", "b"], 0, 0),
+        // Scaled down.
+        replicated(3, &[""; 5], 2, 600),
+        replicated(3, &["d", "a", "b", "c"], 1, 600),
+        // One ingester, or one zone, restarts.
+        replicated(2, &[""; 2], 1, 30),
+        replicated(3, &["a", "a", "b", "b", "c", "c"], 2, 30),
+    ];
+    for observations in layouts {
+        assert_eq!(faults(&observations), [], "{observations:?}");
+    }
+
+    let mut forming = replicated(3, &[""], 0, 0);
+    forming.last_mut().unwrap().member.started_at = NOW - 30 * SECOND;
+    assert_eq!(faults(&forming), []);
+}
+
+#[test]
+fn crashed_ingester_is_one_finding() {
+    let mut observations = replicated(3, &["a", "b", "c"], 0, 0);
+    observations.last_mut().unwrap().answer = Answer::Failed("connection refused".to_owned());
+    assert_eq!(faults(&observations), [Fault::MemberDown]);
+}
+
 fn any_answer() -> impl Strategy<Value = Answer> {
     let condition = (prop::sample::select(&FAULTS[..]), prop::bool::ANY).prop_map(|(fault, is_own)| {
         let tenant = if is_own { "own" } else { "secret-tenant" };
-        if fault >= Fault::FlushFailing && fault != Fault::StandingDown {
+        if matches!(fault, Fault::RulesNotLoaded | Fault::RemoteWriteFailing) {
+            Condition::for_tenant(fault, tenant, "secret-path", 0)
+        } else if fault >= Fault::FlushFailing
+            && !matches!(fault, Fault::StandingDown | Fault::EntriesLost | Fault::PushesUnauthorized)
+        {
             Condition::for_tenant(fault, tenant, format!("detail of {tenant}"), 0)
         } else {
             Condition::new(fault, "secret-path")
@@ -216,7 +308,7 @@ proptest! {
 
     #[test]
     fn tenant_learns_nothing_of_members_or_other_tenants(observations in any_cluster()) {
-        let health = wording::for_tenants(&diagnose(&observations), &["own".to_owned()]);
+        let health = wording::for_tenants(&diagnose(&observations, NOW), &["own".to_owned()]);
         let json = serde_json::to_string(&health).unwrap();
         prop_assert!(!json.contains("secret") && !json.contains("-host"), "{}", json);
     }

@@ -19,6 +19,15 @@ struct Wording {
     action: &'static str,
 }
 
+/// How much of a finding a tenant may see.
+enum Disclosure {
+    /// All but the members.
+    Detail,
+    /// The headline, and this action. The detail may have a path, an address, or a rule that not every account may read.
+    Headline(&'static str),
+    Effect,
+}
+
 pub(super) fn for_operator(diagnosis: &Diagnosis) -> Health {
     let findings: Vec<_> = diagnosis.problems.iter().map(|problem| finding(diagnosis, problem)).collect();
     let mut healthy = match diagnosis.responsive {
@@ -45,16 +54,39 @@ pub(super) fn for_tenants(diagnosis: &Diagnosis, tenants: &[String]) -> Health {
         }
 
         let mut finding = Finding { members: Vec::new(), ..finding(diagnosis, problem) };
-        if !matches!(
-            problem.fault,
-            Fault::ReceiverFailing | Fault::RuleFailing | Fault::RateLimited | Fault::PushesRejected
-        ) {
-            finding.what = "Skald has a fault that only its operators can mend.".to_owned();
-            finding.action = "Tell the operators. `skald status` shows them the cause, unless a flag or a variable names a tenant.".to_owned();
+        match disclosure(problem) {
+            Disclosure::Detail => {}
+            Disclosure::Headline(action) => {
+                finding.what = format!("{}.", wording(diagnosis, problem).headline);
+                action.clone_into(&mut finding.action);
+            }
+            Disclosure::Effect => {
+                finding.what = "Skald has a fault that only its operators can mend.".to_owned();
+                finding.action = "Tell the operators. `skald status` shows them the cause, unless a flag or a variable names a tenant.".to_owned();
+            }
         }
         findings.push(finding);
     }
     summarize(findings, "Skald is healthy, as far as this account may see.".to_owned())
+}
+
+fn disclosure(problem: &Problem) -> Disclosure {
+    match problem.fault {
+        Fault::ReceiverFailing | Fault::RuleFailing | Fault::RateLimited | Fault::PushesRejected => {
+            Disclosure::Detail
+        }
+        Fault::EntriesLost => Disclosure::Headline(
+            "The warning of a query gives the period. Send its lines again, if you still have them.",
+        ),
+        Fault::RulesNotLoaded if problem.tenant.is_some() => Disclosure::Headline(
+            "Check the rules with `skald rules check`, or ask the operators, who see the error.",
+        ),
+        Fault::RemoteWriteFailing => Disclosure::Headline("Tell the operators, who see the error."),
+        Fault::PushesUnauthorized => Disclosure::Headline(
+            "If your logs are missing, check the credentials of your agents. The pushes may be those of somebody else.",
+        ),
+        _ => Disclosure::Effect,
+    }
 }
 
 fn summarize(mut findings: Vec<Finding>, healthy: String) -> Health {
@@ -142,6 +174,12 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
                 "Start a member with that role in `--target`. If one is running, check that its `memberlist` settings and its store are those of this member.",
             )
         }
+        Fault::IngestersMissing => new(
+            "Too few ingesters are running".to_owned(),
+            "New entries have less redundancy than configured. Pushes that lack a quorum are slow, or fail.",
+            "Start the missing ingesters. If one is running, read its log, and compare its `memberlist` settings and its store \
+             with those of the others. If you have removed ingesters on purpose, lower `common.replication_factor`.",
+        ),
         Fault::FlushFailing => new(
             format!("Flushes of tenant {tenant} fail on {members}"),
             "New entries stay in the write-ahead log, and pushes are rejected once the ingesters' memory is full.",
@@ -168,10 +206,30 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             "Run `skald table check`, which names the block. Restore it from a backup, or drop it with `skald table repair`. \
              This finding ends ten minutes after the last read that has failed.",
         ),
+        Fault::EntriesLost => new(
+            "Acknowledged entries may be lost".to_owned(),
+            "Queries and rules that read the period may miss entries, and warn of that.",
+            "Send the entries again, or start an ingester with the lost write-ahead log. Keep the data directory on a persistent \
+             volume. This finding ends after a day, or when you delete the period from `_skald/ingesters` in the store.",
+        ),
         Fault::FileInvalid => new(
             format!("A changed file cannot be loaded by {members}"),
             "The last valid version stays in force, so new limits, accounts or certificates have no effect.",
             "Correct the file. It is loaded again by itself.",
+        ),
+        Fault::RulesNotLoaded => new(
+            if tenant.is_empty() {
+                "Rules cannot be loaded".to_owned()
+            } else {
+                format!("Rules of tenant {tenant} cannot be loaded")
+            },
+            "Those rules are not evaluated, unless an earlier version of them was loaded.",
+            "Mend what the error names. `skald rules check` tests a file. The rules are loaded again by themselves.",
+        ),
+        Fault::RemoteWriteFailing => new(
+            format!("Remote write of the recording rules of tenant {tenant} fails"),
+            "Recorded series have gaps, or are late.",
+            "Check the endpoint, and its URL and credentials in `ruler.remote_write`. Samples that wait are sent by themselves afterwards.",
         ),
         Fault::RuleFailing => new(
             format!("A rule of tenant {tenant} cannot be evaluated"),
@@ -192,6 +250,11 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             format!("Lines of tenant {tenant} are rejected"),
             "The rejected lines are not stored.",
             "Correct the sender, or change the setting.",
+        ),
+        Fault::PushesUnauthorized => new(
+            "Pushes are refused as unauthorized (401 or 403)".to_owned(),
+            "Their lines are not stored, and are lost if the sender gives up.",
+            "Correct the token, the password or the tenant of that sender, or the permissions of its account. The response that it gets says which.",
         ),
         Fault::Other => new(
             format!("A newer release reports a fault on {members}"),

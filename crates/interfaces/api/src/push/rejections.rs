@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures::FutureExt as _;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use skald_http::error::{ErrorMessage, HandlerResult, http_status};
 use skald_model::health::Rejection;
@@ -25,6 +25,7 @@ use skald_runtime::KeyedLogThrottle;
 use skald_runtime::http::PeerAddress;
 
 use self::masks::Masks;
+use crate::cluster::{Members, Startup};
 use crate::request::context::{Handler, RequestContext};
 
 /// The reason for a record or a request that cannot be decoded.
@@ -33,7 +34,7 @@ pub(super) const MALFORMED: &str = "malformed";
 /// A reason is forgotten this long after its last push. That also bounds how long an example outlives a delete request.
 const RETENTION: Duration = Duration::from_secs(3600);
 /// A reason is a fault until it has not occurred for this long.
-const FAULT_LASTS: Duration = Duration::from_secs(60);
+pub(super) const FAULT_LASTS: Duration = Duration::from_secs(60);
 /// The maximum number of pairs of a tenant and a reason.
 const MAX_RECORDS: usize = 4096;
 /// The maximum number of them in a list.
@@ -76,11 +77,20 @@ struct Note {
 #[derive(Clone, Default)]
 struct Notes(Arc<Mutex<BTreeMap<&'static str, Note>>>);
 
+/// Marks the response to a push whose rejection is listed for its tenant.
+#[derive(Clone, Copy)]
+pub(super) struct Attributed;
+
 /// Who has sent a request. It is described only if the request is rejected.
 struct Sender {
     address: Option<PeerAddress>,
     account: String,
     user_agent: Option<HeaderValue>,
+}
+
+/// An empty push loses nothing. `skald push` sends one to learn whether it may import.
+pub(super) fn is_empty_push(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0")
 }
 
 /// Notes that a part of `request` is rejected for `reason`, before its lines were counted.
@@ -221,14 +231,14 @@ impl Sender {
 
 impl RejectionLog {
     /// Returns a handler that records the rejections of `handler`.
-    pub(crate) fn observe(self: Arc<Self>, handler: Handler) -> Handler {
+    pub(crate) fn observe(self: Arc<Self>, handler: Handler, members: Arc<dyn Members>) -> Handler {
         Arc::new(move |mut request| {
-            // An empty push loses nothing. `skald push` sends one to learn whether it may import.
-            if request.parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0") {
+            if is_empty_push(&request.parts.headers) {
                 return handler(request);
             }
 
             let log = self.clone();
+            let members = members.clone();
             let tenant = request.tenant().ok();
             let limits = tenant.as_ref().map(|tenant| request.shared.limits.for_tenant(tenant));
             let now = request.now;
@@ -240,17 +250,25 @@ impl RejectionLog {
             let notes = Notes::default();
             request.parts.extensions.insert(notes.clone());
 
-            let record = move |result: &HandlerResult| {
-                if let Ok(response) = result {
+            let record = move |mut result: HandlerResult| {
+                if let Ok(response) = &mut result {
                     notes.add_response(response);
+                    if tenant.is_some() && response.status().is_client_error() {
+                        response.extensions_mut().insert(Attributed);
+                    }
                 }
                 let mask = |text: &str, max_bytes| log.masks.apply(limits.as_deref(), text, max_bytes);
                 for (reason, mut note) in std::mem::take(&mut *notes.0.lock()) {
+                    // A member that has not been ready yet is expected to fail, and the sender retries.
+                    if note.fault == Fault::PushesFailing && members.startup() != Startup::Finished {
+                        continue;
+                    }
                     note.example = mask(&note.example, MAX_EXAMPLE_BYTES);
                     log.record(tenant.as_ref(), reason, note, sender.describe(mask), now);
                 }
+                result
             };
-            handler(request).inspect(record).boxed()
+            handler(request).map(record).boxed()
         })
     }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::ObjectStoreExt as _;
-use skald_cluster::Role;
-use skald_model::Result;
+use skald_cluster::{Role, Topology, View};
 use skald_model::time::TimestampExt as _;
+use skald_model::{Result, TimeRange, Timestamp};
 use skald_rpc::health::{Condition, Fault, Inquiry, Report, Reporter};
 use skald_runtime::{Clock, Tasks};
 use skald_server_config::Config;
@@ -28,6 +28,8 @@ use super::safeguards::Alarms;
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Only a read finds a damaged block, and nothing announces its repair. It counts for this long after the last such read.
 const DAMAGE_LASTS: Duration = Duration::from_mins(10);
+/// Nothing repairs a loss, and queries warn of it for good. It is a fault for long enough that somebody sees it.
+const LOSS_LASTS: Duration = Duration::from_hours(24);
 
 pub(super) struct ProcessReporter {
     name: String,
@@ -37,6 +39,9 @@ pub(super) struct ProcessReporter {
     /// The directories that the roles of this process write to.
     directories: Arc<Mutex<Vec<PathBuf>>>,
     cluster: Option<Arc<Cluster>>,
+    topology: Arc<Topology>,
+    /// See [`Report::replication_factor`].
+    replication_factor: usize,
     roles: Vec<Arc<dyn RunningRole>>,
     alarms: Alarms,
     catalog: Arc<Catalog>,
@@ -55,6 +60,9 @@ impl ProcessReporter {
                 .extend(config.common.storage.store_config().filesystem.map(|tables| tables.directory));
         }
 
+        let replicates =
+            context.cluster.is_some() && (has_ingester || context.targets.has(Role::Distributor));
+
         Self {
             name: context.member_name().to_owned(),
             clock: context.clock.clone(),
@@ -62,6 +70,8 @@ impl ProcessReporter {
             store_location: config.common.storage.location(),
             directories: Arc::new(Mutex::new(directories)),
             cluster: context.cluster.clone(),
+            topology: context.topology.clone(),
+            replication_factor: if replicates { config.common.replication_factor } else { 0 },
             roles: roles.running.clone(),
             alarms: context.alarms.clone(),
             catalog: context.catalog.clone(),
@@ -75,6 +85,7 @@ impl ProcessReporter {
         conditions.extend(self.alarms.conditions());
         conditions.extend(self.cluster.iter().flat_map(|cluster| cluster.conditions()));
         conditions.extend(self.roles.iter().flat_map(|role| role.conditions()));
+        conditions.extend(recent_loss(&self.topology.view(), self.clock.now()));
 
         if self.catalog.since_corrupt_block().is_some_and(|age| age < DAMAGE_LASTS) {
             conditions.push(Condition::new(Fault::BlockDamaged, ""));
@@ -139,6 +150,13 @@ impl ProcessReporter {
     }
 }
 
+/// Returns a condition for the latest lost period, if it is recent. A period ends when the loss was noticed.
+fn recent_loss(view: &View, now: Timestamp) -> Option<Condition> {
+    let period = view.lost_periods().last().filter(|period| now.since(period.end) < LOSS_LASTS)?;
+    let warning = view.loss_warnings(TimeRange::new(period.start, period.end), Duration::ZERO).pop()?;
+    Some(Condition { since: Some(period.end.min(now)), ..Condition::new(Fault::EntriesLost, warning) })
+}
+
 fn check_disk(directory: &Path) -> Option<Condition> {
     if !is_nearly_full(directory) {
         return None;
@@ -160,6 +178,7 @@ impl Reporter for ProcessReporter {
         Ok(Report {
             name: self.name.clone(),
             now: self.clock.now(),
+            replication_factor: self.replication_factor,
             conditions,
             dismissed,
             rejections: Vec::new(),

@@ -1,6 +1,7 @@
 //! Whole servers on a bucket in memory, and on simulated time.
 
 use axum::body::Body;
+use axum::http::StatusCode;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use skald_model::Timestamp;
@@ -8,6 +9,7 @@ use skald_model::time::{DAY, TimestampExt as _};
 use skald_runtime::{Clock, Deterministic};
 use skald_storage::store::MeteredStore;
 use skald_storage::store::instrumented::{InstrumentedStore, StoreMetrics};
+use skald_testkit::fault::{self, FaultConfig, FaultStore};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
@@ -72,6 +74,36 @@ impl Simulated {
         assert!(response.status().is_success(), "{path}: {response:?}");
     }
 
+    async fn push(&self, time: Timestamp) -> StatusCode {
+        let push = serde_json::json!({ "streams": [{ "stream": { "app": "a" }, "values": [[time.to_string(), "hello"]] }] });
+        let request = axum::http::Request::post("/loki/api/v1/push")
+            .header("X-Scope-OrgID", 0)
+            .header("Content-Type", "application/json");
+        self.node
+            .gate
+            .router()
+            .oneshot(request.body(Body::from(push.to_string())).unwrap())
+            .await
+            .unwrap()
+            .status()
+    }
+
+    async fn get(&self, path: &str) -> String {
+        let request = axum::http::Request::get(path).header("X-Scope-OrgID", 0).body(Body::empty()).unwrap();
+        let body = self.node.gate.router().oneshot(request).await.unwrap().into_body();
+        String::from_utf8(axum::body::to_bytes(body, usize::MAX).await.unwrap().into()).unwrap()
+    }
+
+    /// Returns `true` if a query of the hour around `time` warns of lost entries.
+    async fn warns_at(&self, time: Timestamp) -> bool {
+        let [start, end] = [time.minus(HOUR / 2), time.plus(HOUR / 2)];
+        let answer = self
+            .get(&format!("/loki/api/v1/query_range?query=%7Bapp%3D%22a%22%7D&start={start}&end={end}"))
+            .await;
+        assert!(answer.contains("success"), "{answer}");
+        answer.contains("may be missing")
+    }
+
     fn metric(&self, series: &str) -> u64 {
         let text = prometheus::TextEncoder.encode_to_string(&self.registry.gather()).unwrap();
         text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).unwrap()
@@ -133,4 +165,99 @@ async fn a_command_finds_a_resting_member() {
 
     let running = skald_storage::presence::find_running(&bucket, Duration::from_secs(10)).await;
     assert_eq!(running.unwrap(), ["member"]);
+}
+
+/// Returns what `bucket` would hold if its servers were killed now.
+fn after_kill(bucket: &InMemory) -> Arc<InMemory> {
+    Arc::new(bucket.fork())
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_answer_after_a_lost_wal_warns_of_its_entries() {
+    let old = START - 3 * DAY;
+    for time in [START, old] {
+        let bucket = Arc::new(InMemory::new());
+        let killed = Simulated::start(bucket.clone(), "").await;
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(killed.push(time).await, StatusCode::NO_CONTENT);
+
+        let successor = Simulated::start(after_kill(&bucket), "").await;
+        for _ in 0..120 {
+            assert!(successor.warns_at(time).await);
+            assert_eq!(successor.warns_at(old).await, time == old);
+            assert!(successor.get("/api/v1/status").await.contains("entries_lost"));
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successor_of_a_clean_stop_neither_warns_nor_waits() {
+    let bucket = Arc::new(InMemory::new());
+    let first = Simulated::start(bucket.clone(), "").await;
+    assert_eq!(first.push(START - 3 * DAY).await, StatusCode::NO_CONTENT);
+    first.node.stop().await;
+
+    let began = tokio::time::Instant::now();
+    let successor = Simulated::start(bucket, "").await;
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert!(!successor.warns_at(START).await && !successor.warns_at(START - 3 * DAY).await);
+    assert!(successor.get("/api/v1/status").await.contains("Skald is healthy"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pushes_of_any_age_share_one_write_to_the_store() {
+    let server = Simulated::start(Arc::new(InMemory::new()), "").await;
+    server.push(START).await;
+    sleep(Duration::from_secs(1)).await;
+
+    let uploads = || server.metric("loki_objstore_bucket_operations_total{operation=\"upload\"}");
+    let before = uploads();
+    for offset in 0..20 {
+        for time in [START, START - 3 * DAY] {
+            assert_eq!(server.push(time + offset).await, StatusCode::NO_CONTENT);
+        }
+    }
+    assert_eq!(uploads(), before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_push_is_acknowledged_before_the_heartbeat_is_written() {
+    let bucket = FaultStore::new(InMemory::new(), FaultConfig::default());
+    for _ in 0..3 {
+        bucket.handle().arm(fault::Request::Put, "_skald/processes", fault::Fault::Error);
+    }
+    let server = Simulated::start(Arc::new(bucket), "").await;
+    assert_eq!(server.push(START).await, StatusCode::SERVICE_UNAVAILABLE);
+    assert!(!server.warns_at(START).await);
+
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(server.push(START).await, StatusCode::NO_CONTENT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_a_finding_for_a_day_and_a_warning_for_good() {
+    let bucket = Arc::new(InMemory::new());
+    let registry = skald_storage::registry::Registry::new(bucket.clone());
+    registry
+        .record_loss(&Default::default(), START.minus(23 * HOUR + Duration::from_mins(59)))
+        .await
+        .unwrap();
+
+    let server = Simulated::start(bucket, "").await;
+    assert!(server.get("/api/v1/status").await.contains("entries_lost"));
+    sleep(Duration::from_mins(2)).await;
+    assert!(server.get("/api/v1/status").await.contains("Skald is healthy"));
+    assert!(server.warns_at(START - 2 * DAY).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_does_not_blame_its_own_start_on_the_cluster() {
+    let member = Simulated::start(Arc::new(InMemory::new()), CLUSTER).await;
+    assert_eq!(member.push(START).await, StatusCode::SERVICE_UNAVAILABLE);
+    assert!(member.get("/api/v1/status").await.contains("this member is starting"));
+
+    sleep(Duration::from_secs(10)).await;
+    let status = member.get("/api/v1/status").await;
+    assert!(status.contains("Skald is healthy"), "{status}");
 }

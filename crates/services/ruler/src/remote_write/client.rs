@@ -18,6 +18,7 @@ use skald_runtime::{Backoff, LogThrottle};
 use skald_secret::SecretUrl;
 use url::Url;
 
+use super::failures::Step;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
@@ -47,6 +48,7 @@ pub(crate) struct WriteClient {
     failed: IntCounter,
     retried: IntCounter,
     dropped: IntCounter,
+    step: Step,
     error_throttle: LogThrottle,
     /// Persists `position` across restarts.
     position_file: PathBuf,
@@ -58,12 +60,13 @@ impl WriteClient {
     ///
     /// # Errors
     /// Fails if `config` is invalid.
-    pub(crate) fn new(
+    pub(super) fn new(
         name: &str,
         config: &WriteClientConfig,
         tenant: &str,
         add_org_id_header: bool,
         position_file: PathBuf,
+        step: Step,
         metrics: &WriteMetrics,
     ) -> anyhow::Result<Self> {
         let mut url = parse_url("url", &config.url)?;
@@ -103,6 +106,7 @@ impl WriteClient {
             failed: metrics.failed.with_label_values(&labels),
             retried: metrics.retried.with_label_values(&labels),
             dropped: metrics.dropped.with_label_values(&labels),
+            step,
             error_throttle: LogThrottle::default(),
             name: name.to_owned(),
             http,
@@ -150,6 +154,7 @@ impl WriteClient {
                 Err(error) => {
                     let error = error.to_string();
                     tracing::error!(client = self.name, error, "failed to read ruler WAL");
+                    self.step.fail(&error);
                     tokio::time::sleep(self.queue.max_backoff.max(MIN_READ_BACKOFF)).await;
                     continue;
                 }
@@ -241,8 +246,10 @@ impl WriteClient {
             let Err(error) = post(&self.http, self.authorization.as_ref(), &self.url, body.clone()).await
             else {
                 self.sent.inc_by(samples);
+                self.step.succeed();
                 return Ok(());
             };
+            self.step.fail(&error);
             failures += 1;
             if !self.is_retryable(&error) {
                 return Err(error);
@@ -310,11 +317,13 @@ mod tests {
 
     use axum::Router;
     use prometheus::Registry;
-    use skald_model::Labels;
+    use skald_model::{Labels, TenantId};
+    use skald_runtime::SystemClock;
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::metrics::Metrics;
+    use crate::remote_write::failures::Failures;
 
     /// Starts an endpoint that rejects requests with out-of-order samples, as Prometheus does. Returns its
     /// URL and a channel of accepted samples.
@@ -347,6 +356,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn failure_is_a_condition_until_a_request_succeeds() {
+        let (url, _accepted) = start_mock_endpoint().await;
+        let config = WriteClientConfig { url: url.into(), ..WriteClientConfig::default() };
+        let metrics = Metrics::new(&Registry::new()).unwrap().writes;
+        let failures = Failures::new(Arc::new(SystemClock));
+        let step = failures.client(&TenantId::new("t").unwrap(), "c");
+        let client = WriteClient::new("c", &config, "t", true, PathBuf::new(), step, &metrics).unwrap();
+        let details_after = async |time| {
+            client.send_batch(&[TimeSeries::new(&Labels::from_pairs([("__name__", "a")]), time, 1.0)]).await;
+            Vec::from_iter(failures.conditions().into_iter().map(|condition| condition.detail))
+        };
+
+        assert!(details_after(2).await.is_empty());
+        assert_eq!(
+            details_after(1).await,
+            ["client c: /: server returned 400 Bad Request: out of order sample"]
+        );
+        assert!(details_after(3).await.is_empty());
+    }
+
+    #[tokio::test]
     async fn out_of_order_samples_do_not_block_new_ones() {
         let directory = tempfile::tempdir().unwrap();
         let (url, mut accepted) = start_mock_endpoint().await;
@@ -354,7 +384,8 @@ mod tests {
         let config = WriteClientConfig { url: url.into(), queue_config, ..WriteClientConfig::default() };
         let metrics = Metrics::new(&Registry::new()).unwrap().writes;
         let position = directory.path().join("position");
-        let client = WriteClient::new("c", &config, "t", true, position, &metrics).unwrap();
+        let step = Failures::new(Arc::new(SystemClock)).client(&TenantId::new("t").unwrap(), "c");
+        let client = WriteClient::new("c", &config, "t", true, position, step, &metrics).unwrap();
         let wal = Arc::new(Wal::open(directory.path()).unwrap());
         let append = |samples: &[(&str, i64)]| {
             let series = |(name, time): &(&str, i64)| {

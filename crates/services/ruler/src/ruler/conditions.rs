@@ -1,10 +1,12 @@
-//! Finds the receivers that do not get their messages, and the rules that fail. It reads only memory, so it works without the object store.
+//! Finds the receivers that do not get their messages, and the rules that fail or do not load.
+//! It reads only memory, so it works without the object store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skald_model::Timestamp;
+use parking_lot::Mutex;
 use skald_model::time::TimestampExt as _;
+use skald_model::{TenantId, Timestamp};
 use skald_rpc::health::{Condition, Fault};
 
 use super::Ruler;
@@ -13,8 +15,37 @@ use crate::outbox::{Notification, Status};
 /// A refused message is not sent again, so a repair shows only with the next one. Without that, it counts for this long.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(15);
 
+/// Why the last sync of each tenant has left rules out. The key `None` is for the listing of the tenants.
+#[derive(Default)]
+pub(super) struct LoadErrors(Mutex<BTreeMap<Option<TenantId>, Condition>>);
+
+impl LoadErrors {
+    /// Replaces the errors of `tenant`.
+    pub(super) fn set(&self, tenant: Option<&TenantId>, errors: &[String], now: Timestamp) {
+        let mut conditions = self.0.lock();
+        let previous = conditions.remove(&tenant.cloned());
+        let detail = match errors {
+            [] => return,
+            [only] => only.clone(),
+            [first, ..] => format!("{} errors, of which the first is: {first}", errors.len()),
+        };
+
+        let condition = Condition {
+            tenant: tenant.map(ToString::to_string),
+            since: previous.map_or(Some(now), |previous| previous.since),
+            ..Condition::new(Fault::RulesNotLoaded, detail)
+        };
+        conditions.insert(tenant.cloned(), condition);
+    }
+
+    pub(super) fn tenants(&self) -> Vec<TenantId> {
+        self.0.lock().keys().flatten().cloned().collect()
+    }
+}
+
 impl Ruler {
-    /// Returns a condition for each channel and each Alertmanager whose last message has failed, and for each group with a failing rule.
+    /// Returns a condition for each channel, Alertmanager and remote write endpoint whose last request has failed, for each
+    /// group with a failing rule, and for each tenant with rules that do not load.
     pub fn conditions(&self) -> Vec<Condition> {
         let now = self.context.clock.now();
         let mut latest = BTreeMap::new();
@@ -38,6 +69,8 @@ impl Ruler {
 
         let mut conditions = self.context.notifier.conditions();
         conditions.extend(latest.into_values().filter_map(|(_, condition)| condition));
+        conditions.extend(self.context.writer.conditions());
+        conditions.extend(self.load_errors.0.lock().values().cloned());
 
         for group in self.own_groups(None, |state| state.rules.iter().any(|rule| !rule.error.is_empty())) {
             // The error may quote the rule, which not every account of the tenant may read.

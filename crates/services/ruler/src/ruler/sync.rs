@@ -102,9 +102,15 @@ impl Ruler {
         erased.map_err(|error| Error::internal(format!("failed to delete the ruler's WAL: {error}")))
     }
 
-    /// Schedules a sync of every tenant that has stored rules or loaded groups.
+    /// Schedules a sync of every tenant that has stored rules, loaded groups, or errors that its next sync may end.
     async fn schedule_all(&self, due: &mut BTreeMap<TenantId, AsOf>) -> Result<()> {
-        let mut tenants = self.rules.tenants().await?;
+        let listing = self.rules.tenants().await;
+        let mut errors = self.rules.store.misplaced();
+        errors.extend(listing.as_ref().err().map(ToString::to_string));
+        self.load_errors.set(None, &errors, self.context.clock.now());
+
+        let mut tenants = listing?;
+        tenants.extend(self.load_errors.tenants());
         tenants.extend(self.tenants.lock().keys().cloned());
         let has_channel =
             |tenant: &&TenantId| self.context.channels.for_tenant(tenant).contains_key(DEFAULT_CHANNEL);
@@ -120,12 +126,15 @@ impl Ruler {
         let _permit = permits.acquire().await;
         let result = self.sync_tenant(&tenant, as_of).await;
 
-        let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
-        let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
-        gauge.set(i64::from(is_success));
-        for error in result.iter().flatten().map(ToString::to_string) {
+        let mut errors: Vec<_> = result.iter().flatten().map(ToString::to_string).collect();
+        for error in &errors {
             tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
         }
+        errors.extend(result.as_ref().err().map(ToString::to_string));
+
+        let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
+        gauge.set(i64::from(errors.is_empty()));
+        self.load_errors.set(Some(&tenant), &errors, self.context.clock.now());
 
         FinishedSync { tenant, error: result.err() }
     }

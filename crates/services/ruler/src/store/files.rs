@@ -17,6 +17,8 @@ use crate::rules::{RuleGroup, parse_file};
 
 /// Larger rule files are rejected.
 const MAX_FILE_BYTES: u64 = 16 << 20;
+/// How deep to look for rule files in a misplaced directory. The bound also ends a loop of symbolic links.
+const MAX_MISPLACED_DEPTH: usize = 3;
 
 /// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
 pub struct LocalRuleStore {
@@ -25,29 +27,39 @@ pub struct LocalRuleStore {
     only_tenant: Option<String>,
     /// The misplaced files and directories that have been reported.
     misplaced: Mutex<BTreeSet<PathBuf>>,
+    /// The rule files among them, or the first in each directory.
+    misplaced_files: Mutex<Vec<PathBuf>>,
 }
 
 impl LocalRuleStore {
     /// Creates a store rooted at `directory`, which need not exist yet.
     /// It warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
     pub fn new(directory: PathBuf, only_tenant: Option<String>) -> Self {
-        Self { directory, only_tenant, misplaced: Mutex::default() }
+        Self { directory, only_tenant, misplaced: Mutex::default(), misplaced_files: Mutex::default() }
     }
 
     /// Warns once about each path whose rules have no effect.
     async fn report_misplaced(&self) {
         let only_tenant = self.only_tenant.clone();
-        let found =
-            self.read_blocking(move |directory| find_misplaced(directory, only_tenant.as_deref())).await;
+        let search = move |directory: &Path| {
+            let found = find_misplaced(directory, only_tenant.as_deref())?;
+            let files = found.iter().filter_map(|path| find_rule_file(path, MAX_MISPLACED_DEPTH)).collect();
+            Ok((found, files))
+        };
         // Loading the rules reports the same error.
-        let Ok(found) = found else { return };
+        let Ok((found, files)) = self.read_blocking(search).await else { return };
+        *self.misplaced_files.lock() = files;
 
-        let expected = self.directory.join(self.only_tenant.as_deref().unwrap_or("TENANT"));
+        let expected = self.expected_directory();
         let mut reported = self.misplaced.lock();
         for path in found.difference(&reported) {
             tracing::warn!(path = %path.display(), "rules here have no effect; put their files directly into {}", expected.display());
         }
         *reported = found;
+    }
+
+    fn expected_directory(&self) -> PathBuf {
+        self.directory.join(self.only_tenant.as_deref().unwrap_or("TENANT"))
     }
 
     async fn read_blocking<T: Send + 'static>(
@@ -67,6 +79,14 @@ impl RuleStore for LocalRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         self.report_misplaced().await;
         self.read_blocking(list_tenants).await
+    }
+
+    fn misplaced(&self) -> Vec<String> {
+        let expected = self.expected_directory();
+        let describe = |path: &PathBuf| {
+            format!("{} has no effect unless it is directly in {}", path.display(), expected.display())
+        };
+        self.misplaced_files.lock().iter().map(describe).collect()
     }
 
     async fn groups_as_of(&self, tenant: &TenantId, _: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
@@ -102,6 +122,15 @@ fn find_misplaced(directory: &Path, only_tenant: Option<&str>) -> io::Result<BTr
         }
     }
     Ok(misplaced)
+}
+
+/// Returns the first file with valid rules at or below `path`. Other files, such as a README or `lost+found`, may be anywhere.
+fn find_rule_file(path: &Path, depth: usize) -> Option<PathBuf> {
+    if path.is_file() {
+        return read_file(path).is_ok_and(|groups| !groups.is_empty()).then(|| path.to_owned());
+    }
+    let depth = depth.checked_sub(1)?;
+    list_visible(path).ok()?.iter().find_map(|path| find_rule_file(path, depth))
 }
 
 fn list_tenants(directory: &Path) -> io::Result<Vec<TenantId>> {
@@ -178,6 +207,26 @@ mod tests {
         assert!(groups["b"].as_ref().unwrap_err().message.starts_with("error parsing /"));
         assert!(rules.groups_as_of(&TenantId::new("u").unwrap(), AsOf::Now).await.unwrap().is_empty());
         assert!(LocalRuleStore::new("/none".into(), None).tenants().await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_a_misplaced_file_with_rules_is_a_fault() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        fs::create_dir_all(root.join("lost+found")).unwrap();
+        fs::write(root.join("README"), "Put rules into fake/.").unwrap();
+        let rules = LocalRuleStore::new(root.to_owned(), Some("fake".to_owned()));
+        rules.tenants().await.unwrap();
+        assert!(rules.misplaced().is_empty());
+
+        fs::create_dir_all(root.join("team")).unwrap();
+        fs::write(root.join("team/a.yml"), "groups: [{name: g, rules: [{record: r, expr: '1'}]}]").unwrap();
+        rules.tenants().await.unwrap();
+        let root = root.display();
+        assert_eq!(
+            rules.misplaced(),
+            [format!("{root}/team/a.yml has no effect unless it is directly in {root}/fake")]
+        );
     }
 
     #[test]

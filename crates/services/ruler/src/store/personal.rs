@@ -35,6 +35,10 @@ impl RuleStore for PersonalRuleStore {
         Ok(tenants)
     }
 
+    fn misplaced(&self) -> Vec<String> {
+        self.files.misplaced()
+    }
+
     async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
         let mut namespaces = self.files.groups_as_of(tenant, as_of).await?;
         if let Some(personal) = self.bucket.groups_as_of(tenant, as_of).await?.remove(PERSONAL_NAMESPACE) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use skald_api::cluster::{MemberStatus, Members};
+use skald_api::cluster::{MemberStatus, Members, Startup};
 use skald_cluster::{AbsentIngester, KnownMember, Role, State, View};
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result};
@@ -180,6 +180,10 @@ impl Members for Cluster {
 
         rows.sort_by(|a, b| a.name.cmp(&b.name));
         rows
+    }
+
+    fn startup(&self) -> Startup {
+        self.startup_phase()
     }
 
     fn forgotten(&self) -> Vec<MemberStatus> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skald_api::cluster::Startup;
 use skald_cluster::readiness::{Dependencies, Handover, Impairment, StandDown, should_stand_down};
 use skald_cluster::{KnownMember, Role, State};
 use skald_model::time::TimestampExt as _;
@@ -12,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::Cluster;
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
+/// A member that the others do not know after this long is cut off from them, and reports what it sees.
+const MAX_DISCOVERY: Duration = Duration::from_secs(15);
 
 /// The inputs of [`Cluster::not_ready_reason`] that change while the member is active.
 #[derive(Default)]
@@ -55,6 +58,19 @@ impl Cluster {
         let (role, impaired) =
             readiness.impaired.iter().find(|(_, impaired)| impaired.stand_down.is_some())?;
         Some(format!("leaving the role {} to other members: {}", role.name(), impaired.impairment))
+    }
+
+    pub(super) fn startup_phase(&self) -> Startup {
+        // This notices if the member has become ready.
+        self.not_ready_reason();
+        let readiness = self.readiness.lock();
+        if readiness.was_ready {
+            Startup::Finished
+        } else if !readiness.is_known && self.started.elapsed() < MAX_DISCOVERY {
+            Startup::Discovering
+        } else {
+            Startup::Waiting
+        }
     }
 
     /// Returns a condition for each impaired role.
