@@ -37,6 +37,9 @@ const TRUNCATE_INTERVAL: Duration = Duration::from_secs(60);
 /// The size at which samples are split into WAL records, because a client decodes whole records.
 const RECORD_BYTES: usize = 128 << 10;
 
+const NO_DESTINATION: &str =
+    "discarding the samples of a recording rule; set ruler.remote_write.enabled and add a client";
+
 /// Appends samples to each tenant's WAL and manages the tenant's remote write clients.
 pub(crate) struct RemoteWriter {
     wal_config: WalConfig,
@@ -129,18 +132,20 @@ impl RemoteWriter {
         self.failures.conditions()
     }
 
-    /// Warns if the samples of the recording rule `rule` have nowhere to go.
+    /// Reports a failure if the samples of the recording rule `rule` have nowhere to go.
     pub(crate) fn check_destination(&self, tenant: &TenantId, rule: &str) {
         let limits = self.limits.for_tenant(tenant);
         let has_clients = !self.config.clients.is_empty() || !limits.ruler_remote_write_config.is_empty();
         let is_sent = self.config.enabled && has_clients;
-        let is_discarded = !is_sent && !limits.ruler_remote_write_disabled;
-        if is_discarded && self.discard_throttle.record(tenant).is_some() {
-            tracing::warn!(
-                %tenant,
-                rule,
-                "discarding the samples of a recording rule; set ruler.remote_write.enabled and add a client"
-            );
+        let destination = self.failures.destination(tenant);
+        if is_sent || limits.ruler_remote_write_disabled {
+            destination.succeed();
+            return;
+        }
+
+        destination.fail(&NO_DESTINATION);
+        if self.discard_throttle.record(tenant).is_some() {
+            tracing::warn!(%tenant, rule, "{NO_DESTINATION}");
         }
     }
 

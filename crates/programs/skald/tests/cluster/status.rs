@@ -172,18 +172,22 @@ fn names_a_rule_file_that_does_not_load_until_it_is_gone() {
 
 #[test]
 fn names_a_failing_remote_write() {
-    let (_other_data, endpoint) = Server::start_temp(&[]);
+    let (_other_data, without_endpoint) = Server::start_temp(&[]);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("skald.yaml");
-    let client = json!({"url": format!("http://{}/missing", endpoint.address()), "queue_config": {"batch_send_deadline": "10ms"}});
+    let client = json!({"url": format!("http://{}/missing", without_endpoint.address()), "queue_config": {"batch_send_deadline": "10ms"}});
     let config = json!({"auth_enabled": false, "ruler": {"remote_write": {"enabled": true, "clients": {"main": client}}}});
     std::fs::write(&file, config.to_string()).unwrap();
     let (_data, server) = Server::start_temp(&["--config.file", file.to_str().unwrap()]);
 
     let group = json!({"name": "g", "interval": "1s", "rules": [{"record": "one", "expr": "vector(1)"}]});
-    assert_eq!(server.post("/loki/api/v1/rules/test", "application/yaml", &group.to_string()).0, 202);
-    let sentence = "Remote write of the recording rules of tenant fake fails: client main: /<secret>: server returned 404";
-    assert_eq!(wait_for_sentence(&server, sentence), Some(1));
+    let causes =
+        [(&server, "client main: /<secret>: server returned 404"), (&without_endpoint, "no endpoint")];
+    for (server, cause) in causes {
+        assert_eq!(server.post("/loki/api/v1/rules/test", "application/yaml", &group.to_string()).0, 202);
+        let sentence = format!("Remote write of the recording rules of tenant fake fails: {cause}");
+        assert_eq!(wait_for_sentence(server, &sentence), Some(1));
+    }
 }
 
 #[test]

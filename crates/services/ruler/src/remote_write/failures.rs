@@ -26,7 +26,7 @@ struct Failure {
     last: Timestamp,
 }
 
-/// One step for one tenant: the append to its WAL, or the requests of one client.
+/// One step for one tenant: finding a destination, the append to its WAL, or the requests of one client.
 pub(super) struct Step {
     failures: Arc<Failures>,
     key: (TenantId, String),
@@ -35,6 +35,10 @@ pub(super) struct Step {
 impl Failures {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self { clock, by_step: Mutex::default() })
+    }
+
+    pub(super) fn destination(self: &Arc<Self>, tenant: &TenantId) -> Step {
+        Step { failures: self.clone(), key: (tenant.clone(), "no endpoint".to_owned()) }
     }
 
     pub(super) fn wal(self: &Arc<Self>, tenant: &TenantId) -> Step {
