@@ -1,6 +1,6 @@
 //! Validates and compiles the rules of a tenant.
 
-use skald_logql::ast::Stage;
+use skald_logql::ast::{LineOp, LineOperand, Stage};
 use skald_logql::{Dialect, Expr, LogQuery, parse_with_budget};
 use skald_model::limits::{IngestionRule, RuleAction};
 use skald_regex::{Mode, RegexBudget};
@@ -124,6 +124,11 @@ impl Rule {
             Expr::Log(log) if log.range.is_none() => log,
             _ => return Err(invalid_query(&"expected a stream selector with optional filters")),
         };
+        if action != RuleAction::Mask && log.stages.iter().any(is_empty_filter) {
+            return Err(invalid_query(
+                &"a line filter is empty, so it would discard every line; set it or remove it",
+            ));
+        }
         if !log.stages.iter().all(only_selects) {
             return Err(invalid_query(
                 &"only filters and the parsers json, logfmt, regexp and pattern are allowed; a rule does not \
@@ -137,6 +142,17 @@ impl Rule {
         }
         Ok(Self { name: name.to_owned(), query: query.to_owned(), action, compiled, effect })
     }
+}
+
+/// Returns `true` for a filter that every line passes because it lacks its text, as after the expansion of an unset variable.
+fn is_empty_filter(stage: &Stage) -> bool {
+    let Stage::LineFilter(filter) = stage else { return false };
+    let is_empty = |operand: &LineOperand| match operand {
+        LineOperand::Text(text) => text.is_empty(),
+        LineOperand::Regex(regex) => regex.pattern().is_empty(),
+        LineOperand::Ip(_) | LineOperand::Pattern(_) | LineOperand::Entry(_) => false,
+    };
+    matches!(filter.op, LineOp::Contains | LineOp::Matches) && filter.alternatives.iter().any(is_empty)
 }
 
 fn only_selects(stage: &Stage) -> bool {

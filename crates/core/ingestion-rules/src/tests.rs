@@ -111,6 +111,8 @@ fn names_what_is_wrong_with_a_rule() {
         (json!({"query": "rate({}[1m])"}), "expected a stream selector"),
         (json!({"query": r#"{} | line_format "x""#}), "does not rewrite"),
         (json!({"regex": "a"}), "drop takes no regex"),
+        (json!({"query": r#"{app="a"} |= "b" or """#}), "line filter is empty"),
+        (json!({"query": r#"{app="a"} |~ """#, "action": "sample", "rate": 0.5}), "line filter is empty"),
         (json!({"action": "sample", "rate": 10}), "from 0 to 1"),
         (json!({"action": "mask"}), "takes a regex"),
         (json!({"action": "mask", "regex": "("}), "regex: error parsing"),
