@@ -360,7 +360,7 @@ fn config_check_refuses_what_a_start_refuses() {
         ("ruler: {kubernetes: {enabled: true, tenant: a/b}}".to_owned(), "ruler.kubernetes.tenant"),
         ("server: {grpc_listen_address: '127.0.0.1:9095'}".to_owned(), "without a port"),
         ("tracing: {endpoint: 'not a url'}".to_owned(), "endpoint"),
-        ("target: querier".to_owned(), "querier"),
+        ("target: distributor".to_owned(), "needs ingester"),
     ] {
         let file = write("skald.yaml", &settings);
         let serve =
@@ -380,7 +380,7 @@ fn config_check_refuses_what_a_start_refuses() {
 #[test]
 fn refuses_to_hide_lines_that_are_stored_under_a_former_spelling() {
     for (settings, is_flushed) in [
-        ("common: {storage: {prefix: VALUE}}", true),
+        ("common: {storage: {prefix: VALUE, filesystem: {chunks_directory: STORE}}}", true),
         ("no_auth_tenant: VALUE", true),
         ("no_auth_tenant: VALUE", false),
     ] {
@@ -388,6 +388,7 @@ fn refuses_to_hide_lines_that_are_stored_under_a_former_spelling() {
             let dir = tempfile::tempdir().unwrap();
             let data = dir.path().join("data");
             let file = dir.path().join("skald.yaml");
+            let settings = settings.replace("STORE", dir.path().join("store").to_str().unwrap());
             let flags = ["--config.expand-env", "--config.file", file.to_str().unwrap()];
 
             std::fs::write(&file, settings.replace("VALUE", former)).unwrap();

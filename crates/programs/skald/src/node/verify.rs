@@ -42,7 +42,7 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
 
     check_store(&config.common.storage).await?;
     if targets.has(Role::Ingester) && config.ingester.wal.enabled {
-        check_directory(&config.ingester.wal.dir).context("ingester.wal.dir")?;
+        check_directory(&config.ingester.wal.dir, "ingester.wal.dir")?;
     }
     if targets.has(Role::Compactor)
         && let Some(archive) = config.compactor.archive()
@@ -88,17 +88,21 @@ fn check_listeners(config: &Config, targets: &Targets) -> Result<()> {
 /// Opening a bucket for reading loads its certificates and key files, but sends no request.
 async fn check_store(storage: &Storage) -> Result<()> {
     if let Some(directory) = storage.directory() {
-        return check_directory(&directory);
+        return check_directory(&directory, "filesystem.chunks_directory");
     }
     store::open(&StoreConfig { read_only: true, ..storage.store_config() }, &Registry::new()).await?;
     Ok(())
 }
 
 /// Whether the directory is writable depends on the user, who need not be the server's.
-fn check_directory(directory: &Path) -> Result<()> {
+fn check_directory(directory: &Path, key: &str) -> Result<()> {
     let existing = directory.ancestors().find(|ancestor| ancestor.exists());
     if let Some(file) = existing.filter(|existing| !existing.is_dir()) {
-        bail!("cannot use the directory {}: {} is not a directory", directory.display(), file.display());
+        bail!(
+            "cannot use the directory {}: {} is not a directory; see --data and {key}",
+            directory.display(),
+            file.display()
+        );
     }
     Ok(())
 }

@@ -23,6 +23,9 @@ fn refuses_open_gossip_and_grpc_unless_allowed() {
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     let verify = "--verify-config";
+    let key = dir.path().join("gossip.key");
+    std::fs::write(&key, "the key of this cluster").unwrap();
+    let key = format!("--set=memberlist.gossip_key_file={}", key.display());
     for exposure in ["--set=memberlist.join_members=127.0.0.1:1", "--target=write", "--target=querier"] {
         for last in [verify, "--set=server.grpc_listen_port=0"] {
             let (is_success, error) = serve(&[&auth, exposure, last]);
@@ -30,7 +33,7 @@ fn refuses_open_gossip_and_grpc_unless_allowed() {
             assert_contains(&error, &["memberlist.gossip_key_file", "auth.cluster_open"]);
         }
         assert!(serve(&[exposure, verify]).0, "{exposure}");
-        for fix in ["--set=auth.cluster_open=true", "--set=memberlist.gossip_key_file=gossip.key"] {
+        for fix in ["--set=auth.cluster_open=true", &key] {
             assert!(serve(&[&auth, exposure, fix, verify]).0, "{exposure} {fix}");
         }
     }
