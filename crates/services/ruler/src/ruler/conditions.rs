@@ -71,6 +71,7 @@ impl Ruler {
         conditions.extend(latest.into_values().filter_map(|(_, condition)| condition));
         conditions.extend(self.context.writer.conditions());
         conditions.extend(self.load_errors.0.lock().values().cloned());
+        conditions.extend(self.rules.kubernetes.iter().flat_map(|kubernetes| kubernetes.conditions(now)));
 
         for group in self.own_groups(None, |state| state.rules.iter().any(|rule| !rule.error.is_empty())) {
             // The error may quote the rule, which not every account of the tenant may read.

@@ -16,7 +16,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use skald_config::yaml::Node;
 use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, with_timeout};
-use skald_model::TenantId;
+use skald_model::time::TimestampExt as _;
+use skald_model::{TenantId, Timestamp};
+use skald_rpc::health::{Condition, Fault};
 use skald_runtime::Clock;
 
 use super::{NamespaceError, NamespaceRules};
@@ -68,6 +70,9 @@ const LANGUAGE_LABEL: &str = "rules";
 /// How often to check whether a missing CRD has been installed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 
+/// A kind whose objects are still unknown after this long cannot be read.
+const LISTING_TIME: Duration = Duration::from_secs(60);
+
 /// Watches Kubernetes objects and caches the rule groups that they contain.
 pub struct KubernetesRuleWatcher {
     client: Client,
@@ -75,6 +80,8 @@ pub struct KubernetesRuleWatcher {
     label_selector: String,
     tenancy: Tenancy,
     objects: Mutex<BTreeMap<ObjectKey, CachedObject>>,
+    /// The kinds that may have objects but were never listed, and since when the watcher tries.
+    unlisted: Mutex<BTreeMap<&'static str, Timestamp>>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -155,7 +162,14 @@ impl KubernetesRuleWatcher {
         let only_namespace = has_accounts.then(|| client.default_namespace());
         let tenancy = Tenancy::new(default_tenant, &config.namespaces, only_namespace)?;
         let label_selector = config.rule_selector.clone();
-        Ok(Self { client, clock, label_selector, tenancy, objects: Mutex::default() })
+        Ok(Self {
+            client,
+            clock,
+            label_selector,
+            tenancy,
+            objects: Mutex::default(),
+            unlisted: Mutex::default(),
+        })
     }
 
     /// Watches all kinds until the future is dropped. Calls `on_change` for each tenant whose rules change.
@@ -176,6 +190,7 @@ impl KubernetesRuleWatcher {
         loop {
             let tenants = match watch.next().await {
                 Change::All(objects) => {
+                    self.unlisted.lock().remove(kind.plural);
                     let mut tenants = self.evict_deleted(kind, &objects);
                     for object in objects {
                         tenants.extend(self.apply(kind, object).await);
@@ -191,15 +206,34 @@ impl KubernetesRuleWatcher {
 
     /// Returns `true` if the API server serves `kind`, that is, if its CRD is installed.
     async fn is_kind_served(&self, kind: &ObjectKind) -> bool {
-        match with_timeout(self.client.list_api_group_resources(kind.api_version)).await {
+        self.unlisted.lock().entry(kind.plural).or_insert(self.clock.now());
+        let is_served = match with_timeout(self.client.list_api_group_resources(kind.api_version)).await {
             Ok(response) => response.resources.iter().any(|resource| resource.name == kind.plural),
+            Err(error) if error.status == Some(404) => false,
             Err(error) => {
-                if error.status != Some(404) {
-                    tracing::warn!(api_version = kind.api_version, %error, "failed to discover Kubernetes API resources");
-                }
-                false
+                tracing::warn!(api_version = kind.api_version, %error, "failed to discover Kubernetes API resources");
+                return false;
             }
+        };
+
+        if !is_served {
+            self.unlisted.lock().remove(kind.plural);
         }
+        is_served
+    }
+
+    /// Returns a condition for each kind whose objects cannot be read, as without a permission.
+    pub(crate) fn conditions(&self, now: Timestamp) -> Vec<Condition> {
+        let mut conditions = Vec::new();
+        for (plural, since) in
+            self.unlisted.lock().iter().filter(|(_, since)| now.since(**since) > LISTING_TIME)
+        {
+            let detail =
+                format!("the ruler cannot list the Kubernetes resource {plural}, and its log says why");
+            conditions
+                .push(Condition { since: Some(*since), ..Condition::new(Fault::RulesNotLoaded, detail) });
+        }
+        conditions
     }
 
     /// Evicts cached objects of `kind` that the full listing `objects` lacks. Returns their tenants.
@@ -305,6 +339,20 @@ mod tests {
         };
         assert_eq!(groups_after(&["up == 0", r#"rate({a="b"} |= "c" [5m]) > 1"#]).await, Some(1));
         assert_eq!(groups_after(&["up == 0", "vector(1)"]).await, None);
+    }
+
+    #[tokio::test]
+    async fn reports_a_kind_that_it_cannot_list() {
+        let server = TestServer::start().await;
+        let mut kubernetes = watcher(&server);
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        kubernetes.client =
+            kube::Config::new(format!("http://{closed}").parse().unwrap()).try_into().unwrap();
+
+        let started = SystemClock.now();
+        assert!(!kubernetes.is_kind_served(&KINDS[0]).await);
+        assert_eq!(kubernetes.conditions(started).len(), 0);
+        assert_eq!(kubernetes.conditions(Timestamp::MAX).len(), 1);
     }
 
     #[tokio::test]
