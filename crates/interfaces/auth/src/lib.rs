@@ -74,7 +74,7 @@ skald_config::with_defaults! {
         /// How often the file is checked for changes.
         #[serde(with = "skald_config::units::duration")]
         pub reload_period: Duration = Duration::from_secs(10),
-        /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#authentication)
+        /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#metrics)
         /// if the server has accounts or `lbac.enabled` is set.
         pub metrics_open: MetricsOpen = MetricsOpen::Auto,
         /// File with a bearer token that may read `/metrics` and nothing else, for a server with accounts.

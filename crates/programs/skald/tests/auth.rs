@@ -45,7 +45,7 @@ fn enforces_and_reloads_auth_file() {
     assert_eq!(push(&server, &[("Authorization", &bearer), ("X-Scope-OrgID", "b")]), 403);
     assert_eq!(push(&server, &[("Authorization", &bearer)]), 204);
     assert_eq!(server.get_with_headers(labels, &[("Authorization", &bearer)]).0, 403);
-    assert_eq!(server.get("/metrics").0, 200);
+    assert_eq!(server.get("/metrics").0, 401);
     assert_eq!(server.get("/config").0, 401);
 
     // reader:pass word
@@ -63,9 +63,10 @@ fn enforces_and_reloads_auth_file() {
         (200, "{\"status\":\"success\"}\n".to_owned())
     );
 
-    replace_file(&users, "users: nobody");
+    replace_file(&users, &format!("{reader}tokens: nobody"));
     server.wait_for_log("failed to reload files");
-    assert_eq!(server.get_with_headers(labels, &basic).0, 200, "last valid file must stay in effect");
+    assert_eq!(server.get_with_headers(labels, &basic).0, 200, "an unchanged account must go on working");
+    assert_eq!(push(&server, &[("Authorization", &bearer)]), 401, "a removed account must not");
 }
 
 #[test]

@@ -71,15 +71,14 @@ fn split_entries(yaml: &str) -> Vec<String> {
 
     let mut files = Vec::new();
     for (section, entries) in &sections {
-        // A key that has slipped out of its entry may be meant to narrow that entry.
-        let Some(entries) = entries.as_array().filter(|_| SECTIONS.contains(&format!("{section}:").as_str()))
-        else {
-            if entries.is_null() {
-                continue;
+        match entries {
+            Value::Null => {}
+            Value::Array(entries) if SECTIONS.contains(&format!("{section}:").as_str()) => {
+                files.extend(entries.iter().map(|entry| format!("{section}: [{entry}]")));
             }
-            return split_by_indentation(yaml);
-        };
-        files.extend(entries.iter().map(|entry| format!("{section}: [{entry}]")));
+            // A key that has slipped out of its entry may be meant to narrow that entry.
+            _ => return split_by_indentation(yaml),
+        }
     }
     files
 }

@@ -1,6 +1,6 @@
 //! Builds the public HTTP router and the internal gRPC router from the running roles.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
@@ -78,8 +78,13 @@ pub(super) fn http_api(
 /// Collects the settings of the HTTP API from the sections in which Loki has them.
 fn api_config(config: &Config, address: SocketAddr) -> skald_api::Config {
     let authenticates = config.auth.is_enabled();
+    // The gRPC port of a member also takes HTTP requests, which query frontends forward.
+    let grpc_address = config.server.grpc_listen_address.as_str();
+    let is_grpc_local = !config.is_clustered()
+        || grpc_address == "localhost"
+        || grpc_address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let exposure = Exposure {
-        is_loopback: address.ip().is_loopback(),
+        is_loopback: address.ip().is_loopback() && is_grpc_local,
         has_retention: config.compactor.removal.retention_enabled,
     };
     skald_api::Config {

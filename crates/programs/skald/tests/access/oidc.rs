@@ -42,7 +42,8 @@ impl Provider {
         let settings =
             [issuer.as_str(), "audiences=skald", "tenants_claim=tenants", "tenant_permissions=read,write"]
                 .map(|setting| format!("--set=auth.oidc.{setting}"));
-        Server::start_temp(&settings.each_ref().map(String::as_str))
+        let settings = settings.each_ref().map(String::as_str);
+        Server::start_temp(&[&settings[..], &["--set=auth.metrics_open=true"]].concat())
     }
 
     /// Returns a token for the tenant `a` that expires in `seconds`.
