@@ -9,10 +9,13 @@
 //!
 //! An inspection that finds nothing reads a bounded number of bytes, or up to the next delimiter of its kind, so
 //! the search takes linear time.
+//!
+//! The `mask` functions serve messages that leave Skald. They also search for `phrases`, which is too slow for ingestion.
 
 mod assignments;
 mod formats;
 mod pem;
+mod phrases;
 mod values;
 
 use std::ops::Range;
@@ -105,19 +108,27 @@ pub fn mask_field(name: &str, value: &str) -> String {
     spans::replace_in_text(value, &mut found)
 }
 
+/// Returns the masked `value` of a label if its `name` tells that it is a credential. Apart from that name, no mask could know.
+pub fn mask_by_name(name: &str, value: &str) -> Option<String> {
+    let span = assignments::locate_in_field(name.as_bytes(), value.as_bytes())?;
+    Some(spans::replace_in_text(value, &mut [span]))
+}
+
 /// Masks the credentials in consecutive `lines`, the oldest first. A credential may continue from one line to the next.
 pub fn mask_lines<'a>(lines: impl Iterator<Item = &'a mut String>) {
     let mut search = LineSearch::default();
     for line in lines {
         let anchors = AnchorMap::new(line.as_bytes());
-        let mut found: Vec<_> = search.find(line.as_bytes(), &anchors, 0).collect();
+        let mut found: Vec<_> =
+            search.find(line.as_bytes(), &anchors, 0).chain(phrases::find(line.as_bytes())).collect();
         *line = spans::replace_in_text(line, &mut found);
     }
 }
 
-/// Like [`find`], for a text that may have been cut out of a PEM key.
+/// Like [`find`], for a text that leaves Skald. It may have been cut out of a PEM key.
 pub(crate) fn find_in_text(text: &[u8]) -> Vec<Range<usize>> {
     let mut found = find(text);
+    found.extend(phrases::find(text));
     let mut rows = PemRows::default();
     let mut start = 0;
     for row in text.split(|byte| *byte == b'\n') {

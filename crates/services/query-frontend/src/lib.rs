@@ -605,7 +605,11 @@ impl Frontend {
         let tags = tags.split(",rule_name=").next().unwrap_or_default();
         let query = query_log::without_search_terms(query);
         match outcome {
-            Err(e) => tracing::info!(query, status, latency_seconds = seconds, error = %e, "query failed"),
+            Err(error) => {
+                // The error of a pipeline quotes labels and parsed fields.
+                let error = skald_ingestion_rules::credentials::mask(&error.to_string());
+                tracing::info!(query, status, latency_seconds = seconds, %error, "query failed");
+            }
             Ok((_, stats)) => tracing::info!(
                 query,
                 tags,

@@ -144,9 +144,42 @@ fn leaves_what_only_resembles_a_credential() {
         "docker://nginx:1.27@sha256:3f9a http://host:8080/users/ada@example.com spark://Scheduler@node:7077",
         "task-sk-learn-baseline-2024 sk-learn-baseline-training-2024 hf_transformers_version",
         "hf_AutoModelForTokenClassification",
+        "postgres://db:5432/runs?user=ada@example.com; mkdir -p /data/runs; mysql --port 3306 -p runs",
         "Authorization: Bearer authentication failed",
     ] {
         assert_eq!(mask(line), line);
+    }
+}
+
+#[test]
+fn masks_what_only_a_phrase_gives_away() {
+    for phrase in [
+        "dial root:§@tcp(db:3306)/runs",
+        "jdbc:oracle:thin:scott/§@db:1521/x",
+        "postgres//ada:§@db/runs",
+        "postgresql://ada:§@a/§@db:5432/runs",
+        "host=db password=ab&§ user=ada",
+        "CREATE USER ada PASSWORD '§'",
+        "CREATE USER ada IDENTIFIED BY '§'",
+        "Config(db_pw='§', smtpPass=\"§\") DB_PW=§",
+        "auth=('ada', '§') HTTPBasicAuth(\"ada\", \"§\")",
+        "curl -s -u ada:§ https://example.com",
+        "['docker', 'login', '-u', 'ada', '-p', '§']",
+        "mysql -uroot -p§ runs",
+        "sshpass -p '§' ssh node; redis-cli -h cache -a §",
+        "{'Cookie': 'theme=dark; session=§'}",
+        "https://discord.com/api/webhooks/1234/§§",
+        "https://api.telegram.org/bot123456789:AA§§§/sendMessage",
+    ] {
+        let line = phrase.replace('§', "Zq7xKp9vLm");
+        assert!(!mask(&line).contains("Zq7"), "{}", mask(&line));
+
+        let json = mask(&serde_json::json!({"msg": line}).to_string());
+        assert!(!json.contains("Zq7") && serde_json::from_str::<serde_json::Value>(&json).is_ok(), "{json}");
+
+        let mut lines = [line];
+        mask_lines(lines.iter_mut());
+        assert!(!lines[0].contains("Zq7"), "{lines:?}");
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_ingestion_rules::credentials;
 use skald_model::{Cancellation, Labels, LabelsBuilder, Result, Timestamp};
 use tokio::time::Instant;
 
@@ -73,7 +74,7 @@ impl Expander {
 
             let next_template = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len());
             if let Some(template) = next_template {
-                let labels = TemplateLabels(sample.labels);
+                let labels = TemplateLabels(without_named_credentials(sample.labels));
                 let data =
                     TemplateData { labels, value: sample.value, external: &self.external, now: self.time };
                 match data.expand(template, &self.query_results) {
@@ -116,5 +117,31 @@ impl Expander {
         self.meter.add(alert_bytes(&labels, &annotations))?;
         self.alerts.push(AlertCandidate { series: sample.labels, labels, annotations, value: sample.value });
         Ok(())
+    }
+}
+
+/// Masks the labels whose name tells that they are credentials. In the text of a template, their values would be unrecognizable.
+fn without_named_credentials(labels: Labels) -> Labels {
+    let mut builder = None;
+    for (name, value) in labels.iter() {
+        if let Some(masked) = credentials::mask_by_name(name, value) {
+            builder.get_or_insert_with(|| LabelsBuilder::from_labels(&labels)).set(name, &masked);
+        }
+    }
+    builder.map_or(labels, LabelsBuilder::build)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn templates_see_no_label_that_is_named_as_a_credential() {
+        let labels = |password| {
+            let mut builder = LabelsBuilder::default();
+            builder.set("app", "hunter22").set("db_password", password);
+            builder.build()
+        };
+        assert_eq!(without_named_credentials(labels("hunter22")), labels("<masked>"));
     }
 }
