@@ -38,6 +38,7 @@ mod spans;
 
 pub use batch::Applied;
 pub use evaluate::{Count, Evaluator, Outcome};
+pub use regex_mask::groups_miss_the_secret;
 pub use rules::{InvalidRule, Rule, RuleSet};
 pub use spans::MASK;
 

@@ -23,8 +23,10 @@ pub(crate) struct RegexMask {
 
 impl RegexMask {
     pub(crate) fn new(regex: Regex) -> Self {
-        let hir = ParserBuilder::new().utf8(false).build().parse(regex.translated());
-        Self { selecting: hir.ok().and_then(|hir| selecting_groups(&hir, &hir)).unwrap_or_default(), regex }
+        Self {
+            selecting: parse(&regex).and_then(|hir| selecting_groups(&hir, &hir)).unwrap_or_default(),
+            regex,
+        }
     }
 
     /// Reports the parts of `text` to mask. Skips empty ones.
@@ -46,6 +48,17 @@ impl RegexMask {
             }
         }
     }
+}
+
+/// Returns `true` if `regex` has groups, but replacing them would leave most of what varies in a match.
+pub fn groups_miss_the_secret(regex: &Regex) -> bool {
+    parse(regex).filter(|hir| hir.properties().explicit_captures_len() > 0).is_some_and(|hir| {
+        selecting_groups(&hir, &hir).is_none_or(|groups| groups.is_empty() && varies_outside_groups(&hir))
+    })
+}
+
+fn parse(regex: &Regex) -> Option<Hir> {
+    ParserBuilder::new().utf8(false).build().parse(regex.translated()).ok()
 }
 
 /// Returns the outermost groups of `hir`, a part of `whole`, that select. Returns `None` if one repeats, because only its

@@ -9,6 +9,7 @@ use serde::de::{DeserializeOwned, Error as _, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Map, Value as Yaml};
 use skald_config::yaml::from_json;
+use skald_ingestion_rules::groups_miss_the_secret;
 use skald_model::label_text::is_label_name;
 use skald_regex::{Mode, Regex};
 
@@ -94,8 +95,21 @@ impl<'a> StageText<'a> {
         match self.name {
             "drop" => {
                 let keys = ["source", "expression", "value", "older_than", "longer_than"];
-                let key = keys.into_iter().find(|key| is_blank(key))?;
-                Some(format!("{key} is empty, so other lines would be dropped; set it or remove it"))
+                if let Some(key) = keys.into_iter().find(|key| is_blank(key)) {
+                    return Some(format!(
+                        "{key} is empty, so other lines would be dropped; set it or remove it"
+                    ));
+                }
+
+                let is_zero = |key: &&str| {
+                    let text = self.text(key);
+                    text.starts_with('0') && !text.contains(|c| matches!(c, '1'..='9'))
+                };
+                let mut conditions = keys.into_iter().filter(|key| self.get(key).is_some());
+                let key = conditions.next().filter(|key| key.ends_with("_than") && is_zero(key))?;
+                conditions
+                    .all(|key| is_zero(&key))
+                    .then(|| format!("{key} is zero, so every line would be dropped"))
             }
             "sampling" if self.get("rate").is_none() || is_blank("rate") => {
                 Some("rate is missing, so every line would be dropped".to_owned())
@@ -114,6 +128,9 @@ impl<'a> StageText<'a> {
         match self.name {
             "regex" if !self.has_named_group() => Some(
                 "the expression has no named group such as (?P<name>…), so it extracts nothing".to_owned(),
+            ),
+            "replace" if groups_miss_the_secret(&self.regex()?) => Some(
+                "only the groups are replaced, so the rest of a match stays; put the secret in (…), and the rest in (?:…)".to_owned(),
             ),
             "drop" if self.get("value").is_some_and(|value| value == "") => {
                 Some("value is empty, so lines that lack the source are dropped too".to_owned())
@@ -270,6 +287,8 @@ mod tests {
             ("json: {expressions: {a: }, sorce: b, drop_malformed: yes}", "unknown key sorce"),
             ("drop: {expression: ''}", "expression is empty"),
             ("drop: {source: level, value: }", "value is empty"),
+            ("drop: {longer_than: 0}", "longer_than is zero"),
+            ("drop: {older_than: 0s}", "older_than is zero"),
             ("sampling: {}", "rate is missing"),
             ("match: {selector: '{a=\"b\"} |= \"\"', action: drop}", "empty condition"),
         ];
@@ -283,6 +302,8 @@ mod tests {
             ("regex: {expression: '(a)'}", "no named group"),
             ("drop: {expression: 'debug|'}", "every line"),
             ("drop: {source: a, value: ''}", "lack the source"),
+            (r"replace: {expression: '(password|token)=\S+'}", "only the groups"),
+            (r"replace: {expression: 'password=(\S)+'}", "only the groups"),
             ("labeldrop: ['secret_.*']", "matches no label"),
             (
                 "json: {expressions: {msg: }}, replace: {source: msg, expression: (x)}",
