@@ -2,14 +2,17 @@
 
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, PutMode};
-use skald_model::{Error, Kind, Result};
+use skald_model::{Error, Kind, Result, TenantId, TimeRange};
 
 use crate::layout::Content;
 use crate::store::read_if_exists;
-use crate::table::{ARCHIVE_APP_ID, Catalog, INGESTER_APP_PREFIX};
+use crate::table::{self, ARCHIVE_APP_ID, Catalog, INGESTER_APP_PREFIX};
 
 /// The object that holds the word `live` or `archive`.
 pub const PATH: &str = Content::Purpose.path();
+
+/// The first flush creates a live table within this time after its entries arrived. An archive is created when they expire.
+const MAX_FLUSH_DELAY_SECONDS: i64 = 20 * 3600;
 
 /// The purpose of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,25 +76,26 @@ impl Purpose {
         Ok(file.map(|text| if is_live(&text) { Self::Live } else { Self::Archive }))
     }
 
-    /// Only a compactor commits to an archive, so its tables have entries, but no transaction of an ingester. A live table also
-    /// has one of the archive, if it has handed entries over.
+    /// Only a compactor commits to an archive, so its tables have entries, but no transaction of an ingester. A server that read
+    /// an archive may have taken a push since, so a sign of an archive outranks a flush.
     async fn infer(catalog: &Catalog) -> Result<Self> {
-        let mut purpose = Self::Live;
+        let mut has_entries = false;
+        let mut has_flush = false;
+        let mut has_archived_table = false;
         // A server that only reads an archive still writes its audit log there.
         for tenant in catalog.tenants().await?.iter().filter(|tenant| !tenant.is_audit()) {
-            let table = match catalog.view(tenant).await {
-                Ok(table) => table,
+            match Signs::read(catalog, tenant).await {
+                Ok(signs) if signs.has_handed_over => return Ok(Self::Live),
+                Ok(signs) => {
+                    has_entries |= signs.has_entries;
+                    has_flush |= signs.has_flush;
+                    has_archived_table |= signs.began_as_archive;
+                }
                 Err(error) if error.kind() == Kind::Unavailable => return Err(error.into()),
-                Err(_) => continue,
-            };
-            if table.txns.keys().any(|id| id.starts_with(INGESTER_APP_PREFIX) || id == ARCHIVE_APP_ID) {
-                return Ok(Self::Live);
-            }
-            if !table.dates(skald_model::TimeRange::ALL).is_empty() {
-                purpose = Self::Archive;
+                Err(_) => {}
             }
         }
-        Ok(purpose)
+        Ok(if has_archived_table || (has_entries && !has_flush) { Self::Archive } else { Self::Live })
     }
 
     fn word(self) -> &'static str {
@@ -99,5 +103,35 @@ impl Purpose {
             Self::Live => "live\n",
             Self::Archive => "archive\n",
         }
+    }
+}
+
+/// What one table shows of the purpose of its store.
+struct Signs {
+    has_entries: bool,
+    has_flush: bool,
+    /// Whether it has moved entries to an archive.
+    has_handed_over: bool,
+    began_as_archive: bool,
+}
+
+impl Signs {
+    async fn read(catalog: &Catalog, tenant: &TenantId) -> table::Result<Self> {
+        let table = catalog.view(tenant).await?;
+        let oldest = table.load(table.dates(TimeRange::ALL).into_iter().min()).await?;
+        let has_entries = !oldest.blocks.is_empty();
+        let has_flush = table.txns.keys().any(|id| id.starts_with(INGESTER_APP_PREFIX));
+
+        let began_as_archive = table.original_creation().is_some_and(|created| {
+            // The time of receipt is zero if it is unknown.
+            let too_early = 1..created - MAX_FLUSH_DELAY_SECONDS;
+            oldest.blocks.iter().any(|block| !has_flush || too_early.contains(&block.origin.max_received))
+        });
+        Ok(Self {
+            has_entries,
+            has_flush,
+            has_handed_over: table.txn(ARCHIVE_APP_ID).is_some(),
+            began_as_archive,
+        })
     }
 }

@@ -107,6 +107,12 @@ impl TableHeader {
         self.metadata.as_ref().map(|metadata| metadata.id.as_str())
     }
 
+    /// Returns when the table was created, in Unix seconds. A repair creates it anew, so that time is then unknown.
+    pub(crate) fn original_creation(&self) -> Option<i64> {
+        let millis = self.metadata.as_ref()?.created_time?;
+        (!self.txns.keys().any(|id| id.starts_with(FORK_PREFIX))).then_some(millis / 1000)
+    }
+
     /// Returns the latest committed transaction version of application `id`.
     pub fn txn(&self, id: &str) -> Option<i64> {
         self.txns.get(id).copied()
