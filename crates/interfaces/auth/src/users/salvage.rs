@@ -23,7 +23,7 @@ impl Users {
 
         let mut confirmed = Self::default();
         for (name, user) in &self.users {
-            if all_agree(entries.iter().filter_map(|entry| entry.users.get(name)), user) {
+            if all_agree(entries.iter().filter_map(|entry| entry.users.get(name)), &user) {
                 confirmed.users.insert(name.clone(), user.clone());
             } else if mentions(user.password.as_str()) {
                 confirmed.suspended_users.insert(name.clone());
@@ -34,14 +34,15 @@ impl Users {
             let is_meant = |entry: &&Self| {
                 entry.tokens.contains_key(hash) || entry.token_by_name(account.name()).is_some()
             };
-            if all_agree(entries.iter().filter(is_meant).map(|entry| entry.tokens.get(hash)), Some(account)) {
+            if all_agree(entries.iter().filter(is_meant).map(|entry| entry.tokens.get(hash)), &Some(account))
+            {
                 confirmed.tokens.insert(*hash, account.clone());
             } else if mentions(&hash.to_hex()) {
                 confirmed.suspended_tokens.insert(*hash);
             }
         }
         for (name, grants) in &self.groups {
-            if all_agree(entries.iter().filter_map(|entry| entry.groups.get(name)), grants) {
+            if all_agree(entries.iter().filter_map(|entry| entry.groups.get(name)), &grants) {
                 confirmed.groups.insert(name.clone(), grants.clone());
             }
         }
@@ -59,8 +60,8 @@ impl Users {
 }
 
 /// Returns `true` if there are `versions`, and each equals `expected`.
-fn all_agree<T: PartialEq>(mut versions: impl Iterator<Item = T>, expected: T) -> bool {
-    versions.next().is_some_and(|first| first == expected && versions.all(|other| other == first))
+fn all_agree<T: PartialEq>(mut versions: impl Iterator<Item = T>, expected: &T) -> bool {
+    versions.next().is_some_and(|first| first == *expected && versions.all(|other| other == first))
 }
 
 /// Returns one users file for each entry of `yaml`.
@@ -90,12 +91,19 @@ fn split_by_indentation(yaml: &str) -> Vec<String> {
     let mut section = "";
     let mut entry_indent = None;
 
-    for line in significant_lines(yaml) {
+    let mut lines = significant_lines(yaml).peekable();
+    while let Some(line) = lines.next() {
         let key = line.split('#').next().unwrap_or_default().trim_end();
         let indent = line.len() - line.trim_start().len();
-        let is_item = line.trim_start().split_whitespace().next() == Some("-");
+        let is_item = line.split_whitespace().next() == Some("-");
 
-        if SECTIONS.iter().any(|name| line.starts_with(name)) {
+        // The entries below an unknown key, such as `revoked:`, belong to no section that counts.
+        let is_unknown_section = indent == 0
+            && !is_item
+            && key.ends_with(':')
+            && lines.peek().is_some_and(|next| next.trim_start().starts_with('-') && next.contains("name:"));
+
+        if is_unknown_section || SECTIONS.iter().any(|name| line.starts_with(name)) {
             section = key;
             entry_indent = None;
             files.push(format!("{line}\n"));
@@ -164,6 +172,12 @@ mod tests {
         let yaml =
             file(&[entry("a").replace("read", "admin"), commented, entry("c"), "  - nme: d\n".to_owned()]);
         assert_eq!(states(&yaml), ["suspended", "revoked", "works"]);
+    }
+
+    #[test]
+    fn entry_in_an_unknown_section_does_not_work() {
+        let yaml = file(&[entry("a"), entry("c"), "revoked:\n".to_owned(), entry("b")]);
+        assert_eq!(states(&yaml), ["works", "suspended", "works"]);
     }
 
     #[test]
