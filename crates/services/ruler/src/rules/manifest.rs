@@ -17,6 +17,8 @@ pub struct RuleDocument {
     pub namespace: Option<String>,
     /// The validated rule groups.
     pub groups: Vec<RuleGroup>,
+    /// Whether it has a list of groups, even an empty one. A file that was cut off may lack it.
+    pub has_group_list: bool,
 }
 
 /// Parses a rule file or a multi-document Kubernetes manifest. Skips objects of unrelated kinds.
@@ -42,13 +44,21 @@ fn parse_file_document(value: &Node) -> Result<RuleDocument> {
     reject_unknown_fields(value)?;
     let groups = parse_groups(value)?;
     let namespace = value.get("namespace").and_then(Node::as_str).map(str::to_owned);
-    Ok(RuleDocument { namespace, groups })
+    Ok(RuleDocument { namespace, groups, has_group_list: has_group_list(value) })
 }
 
 fn parse_object(object: &Node) -> Result<RuleDocument> {
     let name = object.get("metadata").and_then(|metadata| metadata.get("name")?.as_str()).unwrap_or_default();
     let groups = parse_spec(name, &object.get("spec").cloned().unwrap_or_default())?;
-    Ok(RuleDocument { namespace: Some(name.to_owned()), groups })
+    Ok(RuleDocument {
+        namespace: Some(name.to_owned()),
+        groups,
+        has_group_list: object.get("spec").is_some_and(has_group_list),
+    })
+}
+
+fn has_group_list(parent: &Node) -> bool {
+    parent.get("groups").is_some_and(|groups| !groups.is_null())
 }
 
 /// Parses and validates the rule groups in the `spec` of a Kubernetes object. An error begins with the object's `name`.

@@ -29,13 +29,29 @@ pub struct LocalRuleStore {
     misplaced: Mutex<BTreeSet<PathBuf>>,
     /// The rule files among them, or the first in each directory.
     misplaced_files: Mutex<Vec<PathBuf>>,
+    presence: Mutex<Presence>,
+}
+
+/// Whether the directory exists. Files of Loki often name one that never does, so only its loss is a fault.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Presence {
+    #[default]
+    Never,
+    Present,
+    Gone,
 }
 
 impl LocalRuleStore {
     /// Creates a store rooted at `directory`, which need not exist yet.
     /// It warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
     pub fn new(directory: PathBuf, only_tenant: Option<String>) -> Self {
-        Self { directory, only_tenant, misplaced: Mutex::default(), misplaced_files: Mutex::default() }
+        Self {
+            directory,
+            only_tenant,
+            misplaced: Mutex::default(),
+            misplaced_files: Mutex::default(),
+            presence: Mutex::default(),
+        }
     }
 
     /// Warns once about each path whose rules have no effect.
@@ -44,10 +60,17 @@ impl LocalRuleStore {
         let search = move |directory: &Path| {
             let found = find_misplaced(directory, only_tenant.as_deref())?;
             let files = found.iter().filter_map(|path| find_rule_file(path, MAX_MISPLACED_DEPTH)).collect();
-            Ok((found, files))
+            Ok((found, files, directory.is_dir(), directory.is_symlink()))
         };
         // Loading the rules reports the same error.
-        let Ok((found, files)) = self.read_blocking(search).await else { return };
+        let Ok((found, files, exists, is_link)) = self.read_blocking(search).await else { return };
+        let mut presence = self.presence.lock();
+        if exists {
+            *presence = Presence::Present;
+        } else if is_link || *presence == Presence::Present {
+            *presence = Presence::Gone;
+        }
+        drop(presence);
         *self.misplaced_files.lock() = files;
 
         let expected = self.expected_directory();
@@ -86,7 +109,9 @@ impl RuleStore for LocalRuleStore {
         let describe = |path: &PathBuf| {
             format!("{} has no effect unless it is directly in {}", path.display(), expected.display())
         };
-        self.misplaced_files.lock().iter().map(describe).collect()
+        let is_gone = *self.presence.lock() == Presence::Gone;
+        let loss = is_gone.then(|| format!("the rule directory {} is gone", self.directory.display()));
+        self.misplaced_files.lock().iter().map(describe).chain(loss).collect()
     }
 
     async fn groups_as_of(&self, tenant: &TenantId, _: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
@@ -116,7 +141,7 @@ fn find_misplaced(directory: &Path, only_tenant: Option<&str>) -> io::Result<BTr
             tenant.is_audit() || only_tenant.is_none_or(|only| only == tenant.as_str())
         });
         if has_logs && path.is_dir() {
-            misplaced.extend(list_visible(&path)?.into_iter().filter(|path| !path.is_file()));
+            misplaced.extend(list_visible(&path)?.into_iter().filter(|path| !is_namespace(path)));
         } else {
             misplaced.insert(path);
         }
@@ -142,9 +167,14 @@ fn parse_tenant(tenant_dir: &Path) -> Option<TenantId> {
     TenantId::new(tenant_dir.file_name()?.to_str()?).ok()
 }
 
+/// A link whose target is gone counts, so that it fails to load instead of vanishing with its rules.
+fn is_namespace(path: &Path) -> bool {
+    path.is_file() || (path.is_symlink() && !path.exists())
+}
+
 fn read_namespaces(tenant_dir: &Path) -> io::Result<BTreeMap<String, NamespaceRules>> {
     let mut namespaces = BTreeMap::new();
-    for path in list_visible(tenant_dir)?.iter().filter(|path| path.is_file()) {
+    for path in list_visible(tenant_dir)?.iter().filter(|path| is_namespace(path)) {
         let Some(name) = path.file_name() else { continue };
         let rules = read_file(path)
             .map_err(|error| NamespaceError::new(format!("error parsing {}: {error}", path.display())));
@@ -227,6 +257,24 @@ mod tests {
             rules.misplaced(),
             [format!("{root}/team/a.yml has no effect unless it is directly in {root}/fake")]
         );
+    }
+
+    #[tokio::test]
+    async fn rules_do_not_vanish_in_silence() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("rules");
+        let rules = LocalRuleStore::new(root.clone(), None);
+        rules.tenants().await.unwrap();
+        assert!(rules.misplaced().is_empty());
+
+        fs::create_dir_all(root.join("t")).unwrap();
+        std::os::unix::fs::symlink("moved.yml", root.join("t/a.yml")).unwrap();
+        let tenants = rules.tenants().await.unwrap();
+        assert!(rules.groups_as_of(&tenants[0], AsOf::Now).await.unwrap()["a.yml"].is_err());
+
+        fs::remove_dir_all(&root).unwrap();
+        rules.tenants().await.unwrap();
+        assert_eq!(rules.misplaced(), [format!("the rule directory {} is gone", root.display())]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(super) struct NamespacedGroup {
 /// What a file defines.
 #[derive(Default)]
 pub(super) struct RuleFile {
-    /// The namespaces that it names, with or without groups.
+    /// The namespaces whose groups it lists, even if there are none.
     pub(super) namespaces: Vec<String>,
     pub(super) groups: Vec<NamespacedGroup>,
 }
@@ -29,7 +29,7 @@ pub(super) fn read_file(path: &Path) -> Result<RuleFile> {
     let file_stem = path.file_stem().unwrap_or_default().to_string_lossy();
 
     let mut file = RuleFile::default();
-    for document in documents {
+    for document in documents.into_iter().filter(|document| document.has_group_list) {
         let namespace = document.namespace.unwrap_or_else(|| file_stem.to_string());
         for group in document.groups {
             file.groups.push(NamespacedGroup { namespace: namespace.clone(), group });
@@ -37,4 +37,19 @@ pub(super) fn read_file(path: &Path) -> Result<RuleFile> {
         file.namespaces.push(namespace);
     }
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_list_empties_a_namespace() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("prod.yaml");
+        for (text, expected) in [("{}", 0), ("groups:", 0), ("namespace: prod", 0), ("groups: []", 1)] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(read_file(&path).unwrap().namespaces.len(), expected, "{text}");
+        }
+    }
 }
