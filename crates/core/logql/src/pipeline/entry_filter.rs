@@ -620,6 +620,8 @@ mod tests {
             "query=a&path=/h",
             "query=path=/h",
             "log-path=/h",
+            r#"url=/a agent="x path=/h""#,
+            r#"{"url":"/a","agent": "x path=/h"}"#,
             "path=/a expected path=/h",
             "path=/a old.path=/h",
             r#"msg="say \"a\" path=/h" path=/a"#,

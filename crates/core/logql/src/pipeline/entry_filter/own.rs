@@ -20,13 +20,16 @@ use super::{Entry, Field, ends_with_word};
 /// What precedes a name to restrict a condition to the entry's own field.
 pub const OWN_PREFIX: &str = "__own.";
 
+/// The names of the fields that hold a program's own text.
+const MESSAGE_NAMES: [&[u8]; 4] = [b"msg", b"message", b"log", b"event"];
+
 /// Where a pair is in a line, from the most reliable place on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Plain,
     /// At the end of a longer name, as `status` is in `http.status`.
     Qualified,
-    /// Within a quoted string, such as a message.
+    /// Within a quoted message.
     Quoted,
 }
 
@@ -36,6 +39,8 @@ struct Scanner {
     position: usize,
     is_escaped: bool,
     is_in_quotes: bool,
+    /// Where the last quote is.
+    quote: usize,
     /// Whether the current item of a list has a slash.
     is_in_path: bool,
     /// Whether the current word has a question mark.
@@ -95,9 +100,19 @@ fn is_from_client(request: &Request<'_>, byte: &u8, place: Place) -> bool {
         || request.fields().any(|(_, value)| value.as_ptr_range().contains(&&raw const *byte))
 }
 
+/// Returns `true` if the string that follows `text` is a message. The value of another field, such as a user agent, may be a client's.
+fn precedes_message(text: &[u8]) -> bool {
+    let Some(name) =
+        text.strip_suffix(b"=").or_else(|| text.trim_ascii_end().strip_suffix(b":")?.strip_suffix(b"\""))
+    else {
+        return true;
+    };
+    MESSAGE_NAMES.iter().any(|message| name.strip_suffix(*message).is_some_and(|rest| !ends_with_word(rest)))
+}
+
 impl Scanner {
     fn advance(&mut self, line: &[u8], position: usize) {
-        for byte in &line[self.position..position] {
+        for (index, byte) in (self.position..).zip(&line[self.position..position]) {
             match byte {
                 b'/' => self.is_in_path = true,
                 b'?' => self.is_in_query = true,
@@ -108,7 +123,10 @@ impl Scanner {
                 }
                 _ => {}
             }
-            self.is_in_quotes ^= *byte == b'"' && !self.is_escaped;
+            if *byte == b'"' && !self.is_escaped {
+                self.is_in_quotes = !self.is_in_quotes;
+                self.quote = index;
+            }
             self.is_escaped = *byte == b'\\' && !self.is_escaped;
         }
         self.position = position;
@@ -126,7 +144,7 @@ impl Scanner {
         match before {
             [.., b'&' | b'=' | b'%' | b'#'] => None,
             [.., previous, b'-'] if previous.is_ascii_alphanumeric() => None,
-            _ if is_quoted => Some(Place::Quoted),
+            _ if is_quoted => precedes_message(&before[..self.quote]).then_some(Place::Quoted),
             [.., b'.'] => Some(Place::Qualified),
             _ => Some(Place::Plain),
         }
