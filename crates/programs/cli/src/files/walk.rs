@@ -10,6 +10,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::decode::{Medium, decode};
+
 /// The path that stands for standard input.
 pub(crate) const STDIN: &str = "-";
 
@@ -84,15 +86,15 @@ impl Withheld {
 
 /// Returns `true` for a file of environment variables or keys. A log that merely quotes a key is neither.
 fn has_credentials(path: &Path) -> bool {
-    if path.extension().is_some_and(|extension| extension == "env")
-        || ["credentials", "credentials.json", "kubeconfig"].iter().any(|name| path.ends_with(name))
-    {
+    if is_named_for_credentials(path) {
         return true;
     }
 
     // An unreadable file is reported when it is read.
     let mut sample = Vec::new();
-    let _ = fs::File::open(path).and_then(|file| file.take(KEY_SAMPLE_BYTES).read_to_end(&mut sample));
+    let _ = fs::File::open(path)
+        .and_then(|file| decode(Box::new(file), Medium::File))
+        .and_then(|decoded| decoded.text.take(KEY_SAMPLE_BYTES).read_to_end(&mut sample));
     let text = String::from_utf8_lossy(&sample);
     let text = text.trim_start();
 
@@ -102,6 +104,16 @@ fn has_credentials(path: &Path) -> bool {
     (is_pem && text.contains("PRIVATE KEY"))
         || text.starts_with("PuTTY-User-Key-File")
         || is_service_account()
+}
+
+/// Returns `true` for a name such as `prod.env.bak` or `secrets.yaml`, unless it is that of a log.
+fn is_named_for_credentials(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let has_part = |parts: &[&str]| name.split('.').any(|part| parts.contains(&part));
+    let is_in_secrets = path.parent().is_some_and(|parent| parent.ends_with("secrets"));
+    (is_in_secrets
+        || has_part(&["env", "credentials", "secret", "secrets", "kubeconfig", "tfvars", "tfstate"]))
+        && !has_part(&["log", "out", "err", "jsonl"])
 }
 
 #[derive(Default)]
@@ -237,6 +249,15 @@ mod tests {
     }
 
     #[test]
+    fn a_log_may_be_named_after_secrets() {
+        let paths = ["secrets/db_password", "secrets/app.log.1", "env.production", "env.log", "environment"];
+        assert_eq!(
+            paths.map(|path| is_named_for_credentials(Path::new(path))),
+            [true, false, true, false, false]
+        );
+    }
+
+    #[test]
     fn withholds_secrets_unless_they_are_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
@@ -248,6 +269,8 @@ mod tests {
             (".git/config", ""),
             ("id", key),
             ("prod.env", ""),
+            ("prod.env.bak", ""),
+            ("secrets.yaml", ""),
             ("sa", r#"{"private_key": "k"}"#),
         ];
         for (name, content) in secrets.into_iter().chain([("train.log", log.as_str())]) {
