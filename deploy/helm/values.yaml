@@ -330,7 +330,8 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {}
-  # Deploys Grafana (NodePort 30504, login admin/admin) and Prometheus. Intended for test clusters.
+  # Deploys Grafana and Prometheus. Intended for test clusters. Without accounts, the login is admin/admin, and Grafana
+  # gets the NodePort 30504 only if service.protectedBy is `network`.
   # With accounts, Grafana's password is generated (docs/kubernetes.md).
   stack:
     enabled: false

@@ -417,6 +417,10 @@
   fails_with: [set ingress.protectedBy]
   omits: [service.protectedBy]
 
+- name: keeps a Grafana with the default password inside the cluster
+  values: {monitoring: {stack: {enabled: true}}}
+  omits: ["nodePort: 30504"]
+
 - name: exposes the API
   values:
     service: {type: LoadBalancer, loadBalancerSourceRanges: [192.0.2.0/24]}

@@ -142,14 +142,19 @@ apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . "grafana" $placement (dict "labels" $labels)) }}
 spec:
-  type: NodePort
+  {{- /* With its default password, Grafana would open the logs to whoever reaches a node. */}}
+  {{- $hasPassword := or (include "skald.hasAccounts" .) (toJson $values.extraEnv | contains "GF_SECURITY_ADMIN_PASSWORD") }}
+  {{- $hasNodePort := or $hasPassword (eq (toString .Values.service.protectedBy) "network") }}
+  type: {{ if $hasNodePort }}NodePort{{ else }}ClusterIP{{ end }}
   selector:
     app: grafana
   ports:
     - name: http
       port: 3000
       targetPort: http
+      {{- if $hasNodePort }}
       nodePort: 30504
+      {{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -54,7 +54,10 @@ const GENERATED: [(&str, &[&str], &str); 5] = [
     ),
     (
         "deploy/minikube/monitoring.yaml",
-        &["--set=monitoring.stack.enabled=true", "--show-only=templates/monitoring-stack.yaml"],
+        &[
+            "--set=monitoring.stack.enabled=true,service.protectedBy=network",
+            "--show-only=templates/monitoring-stack.yaml",
+        ],
         "",
     ),
     (HEALTH_ALERTS, &["--show-only=templates/health-alerts.yaml", WITH_RULE_CRD], ""),
