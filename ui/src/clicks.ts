@@ -28,17 +28,23 @@ export function entryFields(entry: Entry, search: Search): Record<'parsed' | 'me
     const { key, name, value, source, isExtracted } = pair
     // A term compares the text of the line, so the key and the value must be there without escapes.
     const isVerbatim = isExtracted && !source.includes('\\')
+    const isExcludable = () => parseEntry(entry).parser === 'json' || isOwnField(entry, key)
     const filter = (exclude: boolean) =>
-      (isVerbatim && narrowByTerm(search, { name: key, value, exclude, isLabel: false })) ||
+      (isVerbatim &&
+        (!exclude || isExcludable()) &&
+        narrowByTerm(search, { name: key, value, exclude, isLabel: false })) ||
       filterByPair(entry, query, pair, exclude)
     return { key, name, value, parser: parseEntry(entry).parser, filter }
   })
   const inText = textPairs(entry).map(({ key, name, value, source }): EntryField => {
-    const filter = (exclude: boolean) =>
-      narrowByTerm(search, { name: key, value, exclude, isLabel: false }) ??
-      (source && entry.line.includes(source)
+    const filter = (exclude: boolean) => {
+      const byField = () => filterBy(query, { name, value, exclude, isLabel: false, parser: 'field' })
+      const byTerm = narrowByTerm(search, { name: key, value, exclude, isLabel: false })
+      if (byTerm) return !exclude || isOwnField(entry, key) ? byTerm : byField()
+      return source && entry.line.includes(source)
         ? appendStage(query, `${exclude ? '!' : '|'}= ${quote(source)}`)
-        : filterBy(query, { name, value, exclude, isLabel: false, parser: 'field' }))
+        : byField()
+    }
     return { key, name, value, parser: 'field', filter }
   })
   // The query's parsers add the line's pairs to the metadata. List those once.
@@ -47,6 +53,22 @@ export function entryFields(entry: Entry, search: Search): Record<'parsed' | 'me
   )
   const metadata = fromLabels(entry.fields, false).filter(({ name, value }) => !listed.has(`${name}=${value}`))
   return { parsed: [...parsed, ...inText], metadata, labels: fromLabels(entry.stream, true) }
+}
+
+/**
+ * Returns whether a term is certain to exclude the entry by the pair `key` of its text. Such a term tests only the entry's
+ * own field, which metadata, a second pair, quotes or a URL can make another one.
+ */
+function isOwnField(entry: Entry, key: string): boolean {
+  const fold = (text: string) => text.toLowerCase().replace(/[.-]/g, '_')
+  const name = fold(key)
+  const line = fold(entry.line)
+  const [first, second] = line.matchAll(new RegExp(`(?<![a-z0-9])${escapeRegExp(name)}[\\\\"']*\\s*[=:]`, 'g'))
+  // The fields of an access log have no name in the line.
+  if (!first) return true
+  const before = line.slice(0, first.index).replace(/\\./g, '_')
+  const isPlain = /(^|\s)$/.test(before) && before.split('"').length % 2 === 1
+  return isPlain && !second && !Object.keys(entry.fields).some((other) => fold(other) === name)
 }
 
 /** Uses a label filter if the label is certain to have the pair's value, and otherwise a line filter. */
