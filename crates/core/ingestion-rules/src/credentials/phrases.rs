@@ -56,6 +56,10 @@ static PHRASES: LazyLock<[Regex; PATTERNS.len()]> = LazyLock::new(|| {
 
 /// Returns the positions of the credentials in `text`.
 pub(super) fn find(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    let matches = PHRASES.iter().flat_map(move |phrase| phrase.engine().captures_iter(text));
+    // A search for groups allocates, and most texts match no phrase.
+    let matches = PHRASES
+        .iter()
+        .filter(move |phrase| phrase.engine().is_match(text))
+        .flat_map(move |phrase| phrase.engine().captures_iter(text));
     matches.filter_map(|captures| Some(captures.get_group(1)?.range()))
 }
