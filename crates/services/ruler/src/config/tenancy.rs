@@ -12,11 +12,13 @@ use skald_regex::{Mode, Regex};
 /// The key of the namespaces that may name any tenant.
 const ANY_TENANT: &str = "*";
 
+type NamespacesByTenant = BTreeMap<TenantId, Vec<Regex>>;
+
 /// The Kubernetes namespaces whose rules may run in each tenant.
 #[derive(Debug)]
 pub(crate) struct Tenancy {
     default_tenant: TenantId,
-    namespaces: BTreeMap<TenantId, Vec<Regex>>,
+    namespaces: NamespacesByTenant,
     /// The namespaces that may name any tenant.
     trusted: Vec<Regex>,
 }
@@ -33,27 +35,14 @@ impl Tenancy {
         only_namespace: Option<&str>,
     ) -> Result<Self> {
         let fallback = compile(&[only_namespace.unwrap_or(".*").to_owned()])?;
-        let mut namespaces = BTreeMap::from([(default_tenant.clone(), fallback)]);
-        let mut trusted = Vec::new();
-        for (tenant, patterns) in setting {
-            if tenant == ANY_TENANT {
-                trusted = compile(patterns)?;
-            } else {
-                namespaces.insert(parse_tenant(tenant)?, compile(patterns)?);
-            }
-        }
+        let (mut namespaces, trusted) = compile_setting(setting)?;
+        namespaces.entry(default_tenant.clone()).or_insert(fallback);
         Ok(Self { default_tenant, namespaces, trusted })
     }
 
     /// Checks the setting `ruler.kubernetes.namespaces`.
     pub(super) fn validate(setting: &BTreeMap<String, Vec<String>>) -> Result<()> {
-        for (tenant, patterns) in setting {
-            if tenant != ANY_TENANT {
-                parse_tenant(tenant)?;
-            }
-            compile(patterns)?;
-        }
-        Ok(())
+        compile_setting(setting).map(drop)
     }
 
     pub(crate) fn default_tenant(&self) -> &TenantId {
@@ -91,6 +80,20 @@ impl Tenancy {
         let mut patterns = self.namespaces.get(tenant).into_iter().flatten().chain(&self.trusted);
         patterns.any(|pattern| pattern.is_match(namespace.as_bytes()))
     }
+}
+
+/// Returns the namespaces of each tenant, and those that may name any tenant.
+fn compile_setting(setting: &BTreeMap<String, Vec<String>>) -> Result<(NamespacesByTenant, Vec<Regex>)> {
+    let mut namespaces = BTreeMap::new();
+    let mut trusted = Vec::new();
+    for (tenant, patterns) in setting {
+        if tenant == ANY_TENANT {
+            trusted = compile(patterns)?;
+        } else {
+            namespaces.insert(parse_tenant(tenant)?, compile(patterns)?);
+        }
+    }
+    Ok((namespaces, trusted))
 }
 
 fn parse_tenant(name: &str) -> Result<TenantId> {
