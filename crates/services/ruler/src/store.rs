@@ -59,7 +59,8 @@ pub trait RuleStore: Send + Sync + 'static {
     /// Fails if the store is unavailable.
     async fn tenants(&self) -> Result<Vec<TenantId>>;
 
-    /// Describes each rule file that the last call of [`Self::tenants`] has found in a place where it has no effect.
+    /// Describes each rule file that the last call of [`Self::tenants`] has found in a place where it has no effect, and a rule
+    /// directory that it has found gone.
     fn misplaced(&self) -> Vec<String> {
         Vec::new()
     }
