@@ -250,11 +250,12 @@ mod tests {
 
     #[test]
     fn a_log_may_be_named_after_secrets() {
-        let paths = ["secrets/db_password", "secrets/app.log.1", "prod.env.bak", "env.log", "environment"];
-        assert_eq!(
-            paths.map(|path| is_named_for_credentials(Path::new(path))),
-            [true, false, true, false, false]
-        );
+        for path in ["secrets/db_password", "secrets.yaml", "env.production", "prod.env.bak"] {
+            assert!(is_named_for_credentials(Path::new(path)), "{path}");
+        }
+        for path in ["secrets/app.log.1", "env.log", "environment"] {
+            assert!(!is_named_for_credentials(Path::new(path)), "{path}");
+        }
     }
 
     #[test]
