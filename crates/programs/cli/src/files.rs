@@ -2,3 +2,4 @@
 
 pub(crate) mod decode;
 pub(crate) mod walk;
+pub(crate) mod withheld;

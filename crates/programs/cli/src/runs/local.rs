@@ -24,6 +24,7 @@ use super::excerpt::Excerpt;
 use super::sacct;
 use crate::files::decode::{Medium, decode};
 use crate::files::walk::{self, STDIN};
+use crate::files::withheld::Withheld;
 
 /// The label by which the server identifies the same runs.
 pub(super) const KEY: &str = "filename";
@@ -173,7 +174,7 @@ impl Folder {
         let mut siblings = Vec::new();
         for entry in entries.flatten() {
             let path = directory.join(entry.file_name());
-            if !path.is_file() || walk::Withheld::from_path(&path).is_some() {
+            if !path.is_file() || Withheld::from_path(&path).is_some() {
                 continue;
             }
 

@@ -1,0 +1,87 @@
+//! Of the files that a directory yields, those that probably hold no logs but may hold secrets are *withheld*.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::Path;
+
+use super::decode::{Medium, decode};
+
+/// How much of a file is searched for a private key, which may follow a chain of certificates.
+const KEY_SAMPLE_BYTES: u64 = 16 << 10;
+
+/// Why a file that nobody named is not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Withheld {
+    Hidden,
+    /// Its target is either read under its own name, or is a file that the user has not chosen.
+    Link,
+    Credentials,
+}
+
+impl Withheld {
+    /// Returns why `path`, which was found in a directory, is withheld.
+    pub(crate) fn from_path(path: &Path) -> Option<Self> {
+        if path.file_name()?.as_encoded_bytes().starts_with(b".") {
+            Some(Self::Hidden)
+        } else if path.is_symlink() {
+            Some(Self::Link)
+        } else {
+            (path.is_file() && has_credentials(path)).then_some(Self::Credentials)
+        }
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::Hidden => "hidden",
+            Self::Link => "symbolic link",
+            Self::Credentials => "private key or credentials",
+        }
+    }
+}
+
+/// Returns `true` for a file of environment variables or keys. A log that merely quotes a key is neither.
+fn has_credentials(path: &Path) -> bool {
+    if is_named_for_credentials(path) {
+        return true;
+    }
+
+    // An unreadable file is reported when it is read.
+    let mut sample = Vec::new();
+    let _ = fs::File::open(path)
+        .and_then(|file| decode(Box::new(file), Medium::File))
+        .and_then(|decoded| decoded.text.take(KEY_SAMPLE_BYTES).read_to_end(&mut sample));
+    let text = String::from_utf8_lossy(&sample);
+    let text = text.trim_start();
+
+    let is_pem = text.starts_with("-----BEGIN ") || text.starts_with("Bag Attributes");
+    let is_service_account =
+        || serde_json::from_str::<serde_json::Value>(text).is_ok_and(|json| json["private_key"].is_string());
+    (is_pem && text.contains("PRIVATE KEY"))
+        || text.starts_with("PuTTY-User-Key-File")
+        || is_service_account()
+}
+
+/// Returns `true` for a name such as `prod.env.bak` or `secrets.yaml`, unless it is that of a log.
+fn is_named_for_credentials(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let has_part = |parts: &[&str]| name.split('.').any(|part| parts.contains(&part));
+    let is_in_secrets = path.parent().is_some_and(|parent| parent.ends_with("secrets"));
+    (is_in_secrets
+        || has_part(&["env", "credentials", "secret", "secrets", "kubeconfig", "tfvars", "tfstate"]))
+        && !has_part(&["log", "out", "err", "jsonl"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_may_be_named_after_secrets() {
+        for path in ["secrets/db_password", "secrets.yaml", "env.production", "prod.env.bak"] {
+            assert!(is_named_for_credentials(Path::new(path)), "{path}");
+        }
+        for path in ["secrets/app.log.1", "env.log", "environment"] {
+            assert!(!is_named_for_credentials(Path::new(path)), "{path}");
+        }
+    }
+}
