@@ -7,4 +7,4 @@ service:
   type: NodePort
   nodePort: 30508
   # Only the machine that runs minikube can reach its node.
-  protectedBy: network
+  protectedBy: nodeNetwork

@@ -416,6 +416,14 @@
   values: {ingress: {enabled: true, hosts: [logs.example.com]}}
   fails_with: [set ingress.protectedBy]
   omits: [service.protectedBy]
+- name: does not take the protection of minikube's node for that of a load balancer
+  arguments: [--values=deploy/helm/minikube.yaml]
+  values: {service: {type: LoadBalancer}}
+  fails_with: [set service.protectedBy, protects only a NodePort]
+- name: gives Skald and Grafana their NodePorts on minikube
+  arguments: [--values=deploy/helm/minikube.yaml]
+  values: {monitoring: {stack: {enabled: true}}}
+  renders: ["nodePort: 30508", "nodePort: 30504"]
 
 - name: keeps a Grafana with the default password inside the cluster
   values: {monitoring: {stack: {enabled: true}}}

@@ -20,8 +20,10 @@ It applies to releases without accounts. Each object answers for itself, because
 {{- end -}}
 
 {{- range $path, $object := $exposed -}}
-  {{- if not $object.protectedBy }}
-{{ $path }} would let everyone who reaches it read and write all logs: configure auth, or set {{ $path }}.protectedBy to `proxy` if a proxy authenticates every request, or to `network` if only trusted clients can reach it
+  {{- /* minikube.yaml vouches for its node, and not for a load balancer that other values put in front of it. */ -}}
+  {{- $isBeyondNodes := and (eq (toString $object.protectedBy) "nodeNetwork") (ne (toString $object.type) "NodePort") -}}
+  {{- if or (not $object.protectedBy) $isBeyondNodes }}
+{{ $path }} would let everyone who reaches it read and write all logs: configure auth, or set {{ $path }}.protectedBy to `proxy` if a proxy authenticates every request, or to `network` if only trusted clients can reach it{{ if $isBeyondNodes }} (`nodeNetwork` protects only a NodePort){{ end }}
   {{- end -}}
 {{- end -}}
 {{- end -}}

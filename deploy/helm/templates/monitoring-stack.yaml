@@ -144,7 +144,7 @@ kind: Service
 spec:
   {{- /* With its default password, Grafana would open the logs to whoever reaches a node. */}}
   {{- $hasPassword := or (include "skald.hasAccounts" .) (toJson $values.extraEnv | contains "GF_SECURITY_ADMIN_PASSWORD") }}
-  {{- $hasNodePort := or $hasPassword (eq (toString .Values.service.protectedBy) "network") }}
+  {{- $hasNodePort := or $hasPassword (has .Values.service.protectedBy (list "network" "nodeNetwork")) }}
   type: {{ if $hasNodePort }}NodePort{{ else }}ClusterIP{{ end }}
   selector:
     app: grafana

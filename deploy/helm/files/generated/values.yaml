@@ -158,7 +158,8 @@ rbac:
 service:
   type: ClusterIP
   # Without `auth`, a NodePort, a LoadBalancer, an Ingress or a route must say what keeps strangers out: `proxy` if a proxy
-  # authenticates every request, or `network` if only people who may read all logs can reach it.
+  # authenticates every request, or `network` if only people who may read all logs can reach it. `nodeNetwork` says
+  # that of the nodes, so it protects only a NodePort.
   protectedBy: ""
   annotations: {}
   # Prefers pods in the client's zone, from Kubernetes 1.31 on. It also applies to the gateway's and the components' Services.
@@ -331,7 +332,7 @@ monitoring:
     interval: 15s
     labels: {}
   # Deploys Grafana and Prometheus. Intended for test clusters. Without accounts, the login is admin/admin, and Grafana
-  # gets the NodePort 30504 only if service.protectedBy is `network`.
+  # gets the NodePort 30504 only if service.protectedBy is `network` or `nodeNetwork`.
   # With accounts, Grafana's password is generated (docs/kubernetes.md).
   stack:
     enabled: false
