@@ -49,11 +49,11 @@ def test_sends_nothing_that_the_formatter_removes(server):
             handler.setFormatter(formatter)
             logging.error("hunter2")
             logging.error("failed", exc_info=ValueError("hunter2"))
-        logging.error("failed", exc_info=ValueError("hunter2"), extra={"password": "hunter2"})
+            logging.error("failed", exc_info=ValueError("hunter2"), extra={"password": "hunter2"})
     """
     start(code).communicate()
     lines = skald.Client().query()["line"].to_pylist()
-    assert len(lines) == 5 and all("***" in line and "hunter2" not in line for line in lines)
+    assert len(lines) == 6 and all("***" in line and "hunter2" not in line for line in lines)
 
 
 def test_shortens_a_large_field_of_any_type(server):
