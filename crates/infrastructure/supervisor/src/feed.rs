@@ -6,6 +6,9 @@
 //!
 //! The first queue keeps a frozen shipper from blocking the job. The second lets the supervisor exit while the shipper
 //! is behind. Both ends are the same program, so the encoding has no version.
+//!
+//! The standby feeds the [background output](Feed::background) in the same way. It has a socket of its own, because the
+//! supervisor can be killed in the middle of an event.
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Read, Write};
@@ -52,41 +55,62 @@ pub enum Message {
     Terminated,
     /// The job was sent `SIGINT`, as by Ctrl-C. Its exit follows.
     Interrupted,
-    /// The job has ended with this code, or with 128 plus the number of a signal. Always the last event.
+    /// The job has ended with this code, or with 128 plus the number of a signal. The last event of the job's feed.
     Exit(u8),
+    /// No process can write any more. The last event of the [background feed](Feed::background).
+    Closed,
+}
+
+/// One end of each connection to the shipper, named after the process that writes the events.
+pub(crate) struct Sockets {
+    pub(crate) supervisor: UnixStream,
+    pub(crate) standby: UnixStream,
 }
 
 /// The shipper's end of the connection.
 #[derive(Clone)]
 pub struct Feed {
     queue: Arc<Queue>,
+    background: Arc<Queue>,
     is_orphaned: Arc<AtomicBool>,
     inheritance: Inheritance,
 }
 
 impl Feed {
     /// Waits until the job has started, and then receives its events on a new thread.
-    pub(crate) fn receive(socket: UnixStream, inheritance: Inheritance) -> io::Result<Self> {
-        let mut socket = BufReader::new(socket);
-        socket.read_exact(&mut [0])?;
+    pub(crate) fn receive(sockets: Sockets, inheritance: Inheritance) -> io::Result<Self> {
+        (&sockets.supervisor).read_exact(&mut [0])?;
 
-        let queue = Arc::<Queue>::default();
-        let is_orphaned = Arc::<AtomicBool>::default();
-        let feed = Self { queue: queue.clone(), is_orphaned: is_orphaned.clone(), inheritance };
+        let feed = Self {
+            queue: Arc::default(),
+            background: Arc::default(),
+            is_orphaned: Arc::default(),
+            inheritance,
+        };
+        let Self { queue, background, is_orphaned, .. } = feed.clone();
         std::thread::Builder::new().spawn(move || {
-            while let Ok(event) = Event::read(&mut socket) {
-                queue.push(event);
-            }
+            queue.fill_from(sockets.supervisor);
             is_orphaned.store(true, Ordering::Relaxed);
             // Unless the supervisor has reported an exit, it was killed, and the job with it.
             queue.push(Event::now(Message::Exit(Exit::Signal(libc::SIGKILL).code())));
+
+            background.fill_from(sockets.standby);
+            background.push(Event::now(Message::Closed));
         })?;
         Ok(feed)
     }
 
-    /// Blocks until the next event. Returns `None` after [`Message::Exit`].
+    /// Blocks until the next event. Returns `None` after [`Message::Exit`] or [`Message::Closed`].
     pub fn next(&self) -> Option<Event> {
         self.queue.pop()
+    }
+
+    /// Returns the feed of the *background output*: what the processes that the job has left behind write to its streams.
+    ///
+    /// Blocks until there is some, or returns `None` once there can be none. Call [`Feed::detach`] first, because that output
+    /// begins with the supervisor's exit.
+    pub fn background(&self) -> Option<Self> {
+        self.background.wait_for_output().then(|| Self { queue: self.background.clone(), ..self.clone() })
     }
 
     /// Returns `true` if the supervisor has gone, so that nothing waits for the shipper.
@@ -131,13 +155,13 @@ struct State {
 }
 
 impl Queue {
-    /// Adds an event, unless the queue is closed. An exit closes it.
+    /// Adds an event, unless the queue is closed. The last event of a feed closes it.
     pub(crate) fn push(&self, event: Event) {
         let mut state = self.state.lock();
         if state.is_closed {
             return;
         }
-        state.is_closed = matches!(event.message, Message::Exit(_));
+        state.is_closed = matches!(event.message, Message::Exit(_) | Message::Closed);
         state.memory_bytes += event.memory_bytes();
         state.events.push_back(event);
 
@@ -160,6 +184,29 @@ impl Queue {
             bytes => Some(Event { time: state.events.front()?.time, message: Message::Skipped(bytes) }),
         }
     }
+
+    /// Writes the events to `socket` until the last one. If the reader has gone, discards them.
+    pub(crate) fn drain_into(&self, socket: &UnixStream) {
+        let mut result = Ok(());
+        while let Some(event) = self.pop() {
+            result = result.and_then(|()| event.write(socket));
+        }
+    }
+
+    /// Adds the events of `socket` until its writer has gone.
+    fn fill_from(&self, socket: UnixStream) {
+        let mut socket = BufReader::new(socket);
+        while let Ok(event) = Event::read(&mut socket) {
+            self.push(event);
+        }
+    }
+
+    /// Waits for an event, and returns `false` if that only ends the feed.
+    fn wait_for_output(&self) -> bool {
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.events.is_empty() && !state.is_closed);
+        state.events.front().is_some_and(|event| event.message != Message::Closed)
+    }
 }
 
 impl State {
@@ -174,13 +221,14 @@ impl Event {
     }
 
     /// Writes the time, the kind of message, its number and the length of its payload, and then the payload.
-    pub(crate) fn write(&self, mut writer: impl Write) -> io::Result<()> {
+    fn write(&self, mut writer: impl Write) -> io::Result<()> {
         let [kind, number] = match self.message {
             Message::Output { stream, .. } => [0, stream as i64],
             Message::Skipped(bytes) => [1, bytes as i64],
             Message::Terminated => [2, 0],
             Message::Interrupted => [3, 0],
             Message::Exit(code) => [4, code.into()],
+            Message::Closed => [5, 0],
         };
         let header = [self.time, kind, number, self.payload().len() as i64].map(i64::to_ne_bytes);
         writer.write_all(&[header.as_flattened(), self.payload()].concat())
@@ -198,7 +246,8 @@ impl Event {
             1 => Message::Skipped(number as usize),
             2 => Message::Terminated,
             3 => Message::Interrupted,
-            _ => Message::Exit(number as u8),
+            4 => Message::Exit(number as u8),
+            _ => Message::Closed,
         };
         Ok(Self { time, message })
     }
@@ -228,5 +277,24 @@ mod tests {
 
         let messages: Vec<_> = std::iter::from_fn(|| Some(queue.pop()?.message)).collect();
         assert!(messages == [Message::Skipped(5 + MAX_QUEUE_BYTES / 2), half(1), Message::Exit(3)]);
+    }
+
+    #[test]
+    fn background_feed_exists_only_with_output_and_ends_even_if_the_standby_dies() {
+        let output = Message::Output { stream: 1, bytes: b"late".into() };
+        for message in [None, Some(output)] {
+            let (mut supervisor, events) = UnixStream::pair().unwrap();
+            let (standby, background) = UnixStream::pair().unwrap();
+            supervisor.write_all(&[0]).unwrap();
+            if let Some(message) = message.clone() {
+                Event { time: 1, message }.write(&standby).unwrap();
+            }
+            drop((supervisor, standby));
+
+            let sockets = Sockets { supervisor: events, standby: background };
+            let feed = Feed::receive(sockets, Inheritance::empty()).unwrap();
+            let messages = |feed: Feed| Vec::from_iter(std::iter::from_fn(|| Some(feed.next()?.message)));
+            assert_eq!(feed.background().map(messages), message.map(|output| vec![output, Message::Closed]));
+        }
     }
 }

@@ -5,11 +5,12 @@
 //! shell, scheduler ◄──────────────────► supervisor ◄──────────────────► job
 //!                  ◄─────── output ──── │        │ ◄─────── output ────
 //!                                       ▼        ▼ feed
-//!                                    standby   shipper
+//!                                    standby ► shipper
 //! ```
 //!
 //! - The *supervisor* is the process that was started. It stands in for the job, and uses neither disk nor network.
 //! - The *standby* covers what a process cannot observe about itself: `SIGKILL`, `SIGSTOP`, and who else got a signal.
+//!   After the supervisor's exit, it copies the [background output](Feed::background).
 //! - The *shipper* runs the caller's code on a [`Feed`]. Whatever happens to it, the job never waits.
 //!
 //! The job keeps its signals and their dispositions, process group, controlling terminal, input, other descriptors,
@@ -85,14 +86,15 @@ fn exec(mut command: Command, reason: &str) -> ! {
 /// Fails only if the job has not started.
 fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)) -> io::Result<Exit> {
     // Both forks precede the first thread. The shipper comes first, so that it holds none of the job's streams.
-    let (shipper_process, socket) = shipper::fork(inheritance, ship)?;
+    let (shipper_process, sockets) = shipper::fork(inheritance, ship)?;
     let mut streams = stream::redirect(command)?;
-    let mut socket = Some(socket);
-    let (standby_process, standby) = Standby::fork(command, inheritance, &mut streams, &mut socket)?;
+    let mut sockets = Some(sockets);
+    let (standby_process, standby) = Standby::fork(command, inheritance, &mut streams, &mut sockets)?;
+    let socket = sockets.expect("only the standby takes its copies").supervisor;
 
     standby.watch(command)?;
     let standby = Arc::new(standby);
-    let shipper = Shipper::start(socket.expect("only the standby closes its copy"))?;
+    let shipper = Shipper::start(socket)?;
     let relays = Relays::start(streams, shipper.queue(), &standby)?;
 
     let spawned = Job::spawn(command).inspect_err(|_| standby.forget_job());

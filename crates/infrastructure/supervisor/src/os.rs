@@ -68,6 +68,11 @@ impl Inheritance {
         Self { mask, sigchld, descriptors }
     }
 
+    #[cfg(test)]
+    pub(crate) fn empty() -> Self {
+        Self { mask: signal_set([]), sigchld: SIG_DFL, descriptors: Vec::new() }
+    }
+
     /// Makes `command` start with the recorded state.
     pub(crate) fn pass_to(&self, command: &mut Command) {
         let Self { mask, sigchld, .. } = *self;

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl Relays {
 
         for (index, stream) in streams.into_iter().map(Arc::new).enumerate() {
             relays.streams.push(Arc::downgrade(&stream));
-            let mut relay = Relay { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] };
+            let mut relay = Relay::new(index, stream, queue);
             let stopped = stopped.try_clone()?;
             let standby = standby.clone();
             let guard = guard.clone();
@@ -89,7 +90,38 @@ impl Relays {
     }
 }
 
+/// Copies the streams that are still open to their sinks and to the `shipper`, until all have closed.
+pub(crate) fn take_over(streams: Vec<Option<Stream>>, shipper: &UnixStream) {
+    let queue = Arc::<Queue>::default();
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for (index, stream) in streams.into_iter().enumerate() {
+            let Some(stream) = stream else { continue };
+            let relay = Relay::new(index, Arc::new(stream), &queue);
+            threads.extend(std::thread::Builder::new().spawn_scoped(scope, move || relay.run_to_end()));
+        }
+        // If threads are short, the job's processes need theirs more.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, || queue.drain_into(shipper));
+
+        for thread in threads {
+            let _ = thread.join();
+        }
+        queue.push(Event::now(Message::Closed));
+    });
+}
+
 impl Relay {
+    fn new(index: usize, stream: Arc<Stream>, queue: &Arc<Queue>) -> Self {
+        Self { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] }
+    }
+
+    fn run_to_end(mut self) -> Result<(), Closed> {
+        loop {
+            self.stream.wait(None)?;
+            self.copy()?;
+        }
+    }
+
     fn run(&mut self, stopped: &PipeReader) -> Result<(), Closed> {
         while !self.stream.wait(Some(stopped.as_fd()))? {
             self.copy()?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-use crate::feed::{DETACH, EXIT_CODE, Event, Feed, Message, Queue};
+use crate::feed::{DETACH, EXIT_CODE, Event, Feed, Message, Queue, Sockets};
 use crate::os::{self, Helper, Inheritance};
 use crate::warn;
 
@@ -24,24 +24,26 @@ pub(crate) struct Shipper {
     attached: Receiver<Option<u8>>,
 }
 
-/// Starts the process, and returns it with the socket that leads to it.
-pub(crate) fn fork(inheritance: &Inheritance, ship: impl FnOnce(Feed)) -> io::Result<(Helper, UnixStream)> {
-    let (socket, events) = UnixStream::pair()?;
-    let mut socket = Some(socket);
+/// Starts the process, and returns it with the sockets that lead to it.
+pub(crate) fn fork(inheritance: &Inheritance, ship: impl FnOnce(Feed)) -> io::Result<(Helper, Sockets)> {
+    let (supervisor, events) = UnixStream::pair()?;
+    let (standby, background) = UnixStream::pair()?;
+    let mut sockets = Some(Sockets { supervisor, standby });
     let process = Helper::fork(|| {
-        socket.take();
+        sockets.take();
         // It must survive a kill of the job's group or name, to report it.
         let _ = rustix::process::setsid();
         os::set_title("skald-shipper", "");
         os::redirect_to_null(&os::STANDARD_STREAMS);
         let _ = rustix::stdio::dup2_stderr(&events);
 
-        if let Ok(feed) = Feed::receive(events, inheritance.clone()) {
+        let own_ends = Sockets { supervisor: events, standby: background };
+        if let Ok(feed) = Feed::receive(own_ends, inheritance.clone()) {
             ship(feed.clone());
             feed.detach();
         }
     })?;
-    Ok((process, socket.expect("only the shipper closes its copy")))
+    Ok((process, sockets.expect("only the shipper closes its copies")))
 }
 
 impl Shipper {
@@ -55,10 +57,8 @@ impl Shipper {
 
         let events = queue.clone();
         let feeder = spawn_paused(move || {
-            let mut result = (&socket).write_all(&[0]);
-            while let Some(event) = events.pop() {
-                result = result.and_then(|()| event.write(&socket));
-            }
+            let _ = (&socket).write_all(&[0]);
+            events.drain_into(&socket);
         })?;
         Ok(Self { queue, begin: [printer, feeder], attached })
     }

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use libc::pid_t;
 
+use crate::feed::Sockets;
 use crate::os::{self, Helper, Inheritance, Signal};
+use crate::relay;
 use crate::stream::{self, Stream};
 
 /// How long a sender may take to get from the supervisor to the standby.
@@ -37,12 +39,12 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    /// Starts the process. Only there are the arguments changed: it takes `streams`, and closes the `shipper` socket.
+    /// Starts the process. Only there are the arguments changed: it takes `streams` and the `shipper` sockets.
     pub(crate) fn fork(
         command: &mut Command,
         inheritance: &Inheritance,
         streams: &mut Vec<Stream>,
-        shipper: &mut Option<UnixStream>,
+        shipper: &mut Option<Sockets>,
     ) -> io::Result<(Helper, Self)> {
         let (socket, requests) = UnixStream::pair()?;
         socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
@@ -52,7 +54,8 @@ impl Standby {
         let mut socket = Some(socket);
         let process = Helper::fork(|| {
             socket.take();
-            shipper.take();
+            // This closes the supervisor's socket, whose end tells the shipper that the supervisor has gone.
+            let shipper = shipper.take().expect("the caller passes the sockets").standby;
             stream::inherit(command);
             inheritance.close_descriptors();
             os::redirect_to_null(&os::STANDARD_STREAMS);
@@ -63,7 +66,7 @@ impl Standby {
 
             let streams = streams.drain(..).map(Some).collect();
             Watcher { supervisor, job: NO_JOB, streams, has_stopped_job: false, unclaimed: Vec::new() }
-                .run(&requests);
+                .run(&requests, &shipper);
         })?;
 
         let socket = socket.expect("only the standby closes its copy");
@@ -122,7 +125,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn run(mut self, mut requests: &UnixStream) {
+    fn run(mut self, mut requests: &UnixStream, shipper: &UnixStream) {
         loop {
             let mut request = [0; 5];
             match requests.read_exact(&mut request) {
@@ -137,11 +140,7 @@ impl Watcher {
 
         self.signal_job(libc::SIGKILL);
         os::set_title("skald-relay", "");
-        std::thread::scope(|scope| {
-            for stream in self.streams.into_iter().flatten() {
-                let _ = std::thread::Builder::new().spawn_scoped(scope, move || stream.copy_to_end());
-            }
-        });
+        relay::take_over(self.streams, shipper);
     }
 
     fn handle(&mut self, kind: u8, number: i32, mut replies: &UnixStream) {

@@ -92,14 +92,6 @@ impl Stream {
         })
     }
 
-    pub(crate) fn copy_to_end(&self) -> Result<(), Closed> {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        loop {
-            self.wait(None)?;
-            self.write(self.read(&mut buffer)?)?;
-        }
-    }
-
     /// Waits for output, or until `interrupt` is readable. Returns `true` in the latter case.
     pub(crate) fn wait(&self, interrupt: Option<BorrowedFd<'_>>) -> Result<bool, Closed> {
         let mut fds =

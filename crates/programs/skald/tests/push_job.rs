@@ -1,7 +1,7 @@
 //! `skald push --exec`: a job behaves the same with and without Skald.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -288,6 +288,39 @@ fn separate_standard_error_has_a_label() {
     let lines = |stream| server.export_lines(&[("query", &format!(r#"{{app="test", stream="{stream}"}}"#))]);
     assert_eq!(lines("stderr"), ["now error", "now end", "auto error", "auto end"]);
     assert_eq!(lines(""), ["now output", "auto output"]);
+}
+
+#[test]
+fn sends_what_background_processes_write_after_the_exit() {
+    let (data, server) = Server::start_temp(&[]);
+    let script = "exec 3<&0; (read go; echo late; read go; printf last >&2) <&3 & echo early; exit 3";
+    let mut command = wrap(&server, data.path(), &[], script);
+    let mut job =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = job.stdin.take().unwrap();
+    assert_eq!(job.wait().unwrap().code(), Some(3));
+
+    let lines = |stream| server.export_lines(&[("query", &format!(r#"{{app="test", stream="{stream}"}}"#))]);
+    input.write_all(b"go\n").unwrap();
+    poll_until(|| lines("") == ["early", "late"], || format!("{:?}", server.lines()));
+    drop(input);
+    poll_until(|| lines("stderr") == ["last"], || format!("{:?}", server.lines()));
+
+    assert_eq!(job.wait_with_output().unwrap().stdout, b"early\nlate\n");
+    let run = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"][0];
+    assert_eq!(run["status"], "failed");
+}
+
+#[test]
+fn rerun_that_overwrites_its_log_with_the_same_output_is_sent() {
+    let (data, server) = Server::start_temp(&[]);
+    for _ in 0..2 {
+        let log = File::create(data.path().join("job.log")).unwrap();
+        wrap(&server, data.path(), &["--label=job_id=7"], "echo same").stdout(log).status().unwrap();
+    }
+
+    let count = || server.lines().iter().filter(|line| *line == "same").count();
+    poll_until(|| count() == 2, || format!("{:?}", server.lines()));
 }
 
 #[test]

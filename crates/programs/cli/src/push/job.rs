@@ -5,7 +5,8 @@
 //!                                  └─► spool ─► this shipper after the job's exit, or that of a later job
 //! ```
 //!
-//! Nothing here can hold up the job, except that its exit waits briefly for the last lines.
+//! Nothing here can hold up the job, except that its exit waits briefly for the last lines. The shipper then
+//! stays for the [background output](Feed::background), which takes the same way with a new sender and spool.
 
 mod identity;
 mod judge;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use anyhow::Result;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
-use skald_runtime::{CancellationToken, Clock as _, SystemClock, blocking, env_var};
+use skald_runtime::{CancellationToken, Clock as _, PrivateDir, SystemClock, blocking, env_var};
 use skald_sender::{Batch, InputKind, Producer, Push, Sender};
 use skald_supervisor::{Event, Feed, Message};
 use tokio::sync::mpsc;
@@ -53,10 +54,6 @@ pub(crate) fn supervise(args: &Args, configure_process: fn()) {
     let words = args.input.exec.trim_prefix(&["--".into()]);
     let Some((program, arguments)) = words.split_first() else { return };
 
-    if let Err(error) = args.input.check_names() {
-        write_stderr(&format!("skald: warning: {error}"));
-    }
-
     let mut command = Command::new(program);
     command.args(arguments);
     if let Some(left @ ..MIN_THREADS_LEFT) = skald_runtime::threads::left() {
@@ -83,54 +80,91 @@ async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
     let judge = args.verdict.exit_verdict.then(|| start_judge(args, &identity, feed));
     let client = connect(args).await;
     let spools = Spools::new(args, client.as_ref().ok());
-    let spool = spools.create();
-    let server = Arc::new(Server::new(args, &client, &spool));
+    let outlet = Outlet::new(args, &client, &spools);
     feed.release_files();
 
     let limits = match &client {
         Ok(client) => timeout(LIMITS_WAIT, ServerLimits::fetch(client)).await.unwrap_or_default(),
         Err(_) => ServerLimits::default(),
     };
-    let slurm = Controller::new(identity.report.attempt);
-    let transcript = Transcript::new(&args.input, limits, identity);
+    let mut slurm = Controller::new(identity.report.attempt);
+    let mut transcript = Transcript::new(&args.input, limits, identity);
 
-    let (sender, worker) = Sender::open(vec![(server.clone(), spools.send_settings(spool.as_ref().ok()))]);
-    let producer = sender.producer("", InputKind::Unblockable);
-    let mut follower =
-        Follower { args, server: &server, transcript, slurm, batch: Batch::default(), producer };
-
-    let stop = CancellationToken::new();
-    let send = async {
-        let _stop = stop.drop_guard_ref();
-        let exit_time = tokio::select! {
-            exit_time = follower.follow(receive(feed, judge)) => exit_time?,
-            never = spools.resend_periodically() => match never {},
-        };
-
-        let deadline = Instant::now() + exit_time.plus(EXIT_WAIT).since(SystemClock.now()).min(EXIT_WAIT);
-        if feed.is_orphaned() {
-            // Whoever has killed the job may be deleting its temporary directory, which a new file would make fail.
-            let _ = timeout_at(deadline, sender.drained()).await;
-        } else if timeout_at(deadline, server.drain(&sender)).await == Ok(true) {
-            // Under a scheduler, this is the only chance that a short job has.
-            let _ = timeout_at(deadline, spools.resend()).await;
-        }
-        anyhow::Ok(())
-    };
-    let (sent, unsent) = tokio::join!(send, worker.run(stop.clone()));
-    sent?;
-
-    server.report_unsent(unsent?);
-    if spool.is_ok_and(|spool| spools.leave(spool) > 0) {
-        server.warn(Problem::Loss, "deleted the unsent logs of earlier jobs, which exceeded --spool-size");
-    }
+    outlet.send(feed, judge, &mut transcript, &mut slurm).await?;
     let marker = spools.volunteer();
     feed.detach();
 
-    if let Some(marker) = marker {
-        spools.linger(marker).await;
+    let send_background = async {
+        let feed = feed.clone();
+        if let Some(feed) = blocking(move || feed.background()).await? {
+            Outlet::new(args, &client, &spools).send(&feed, None, &mut transcript, &mut slurm).await?;
+            spools.linger(spools.volunteer()).await;
+        }
+        Ok(())
+    };
+    let ((), sent) = tokio::join!(spools.linger(marker), send_background);
+    sent
+}
+
+/// Where the entries of one feed go. Each feed has its own, because the job's lines must be safe when the job exits, at which
+/// a scheduler may kill the shipper.
+struct Outlet<'a> {
+    args: &'a Args,
+    spools: &'a Spools<'a>,
+    spool: Result<PrivateDir>,
+    server: Arc<Server>,
+}
+
+impl<'a> Outlet<'a> {
+    fn new(args: &'a Args, client: &Result<Client>, spools: &'a Spools<'a>) -> Self {
+        let spool = spools.create();
+        let server = Arc::new(Server::new(args, client, &spool));
+        Self { args, spools, spool, server }
     }
-    Ok(())
+
+    /// Sends the entries of `feed` until it ends, and leaves the unsent ones in an abandoned spool.
+    async fn send(
+        self,
+        feed: &Feed,
+        judge: Option<Judge>,
+        transcript: &mut Transcript,
+        slurm: &mut Controller,
+    ) -> Result<()> {
+        let Self { args, spools, spool, server } = self;
+        let (sender, worker) =
+            Sender::open(vec![(server.clone(), spools.send_settings(spool.as_ref().ok()))]);
+        let producer = sender.producer("", InputKind::Unblockable);
+        let mut follower =
+            Follower { args, server: &server, transcript, slurm, batch: Batch::default(), producer };
+
+        let stop = CancellationToken::new();
+        let send = async {
+            let _stop = stop.drop_guard_ref();
+            let exit_time = tokio::select! {
+                exit_time = follower.follow(receive(feed, judge)) => exit_time?,
+                never = spools.resend_periodically() => match never {},
+            };
+
+            let deadline = Instant::now() + exit_time.plus(EXIT_WAIT).since(SystemClock.now()).min(EXIT_WAIT);
+            if feed.is_orphaned() {
+                // Whoever has killed the job may be deleting its temporary directory, which a new file would make fail.
+                let _ = timeout_at(deadline, sender.drained()).await;
+            } else if timeout_at(deadline, server.drain(&sender)).await == Ok(true) {
+                // Under a scheduler, this is the only chance that a short job has.
+                let _ = timeout_at(deadline, spools.resend()).await;
+            }
+            anyhow::Ok(())
+        };
+        let (sent, unsent) = tokio::join!(send, worker.run(stop.clone()));
+        sent?;
+
+        server.report_unsent(unsent?);
+        if spool.is_ok_and(|spool| spools.leave(spool) > 0) {
+            server
+                .warn(Problem::Loss, "deleted the unsent logs of earlier jobs, which exceeded --spool-size");
+        }
+        Ok(())
+    }
 }
 
 async fn connect(args: &Args) -> Result<Client> {
@@ -152,7 +186,7 @@ fn start_judge(args: &Args, identity: &Identity, feed: &Feed) -> Judge {
 fn receive(feed: &Feed, mut judge: Option<Judge>) -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
     let feed = feed.clone();
-    // The loop ends with the job.
+    // The loop ends with the feed.
     drop(blocking(move || {
         while let Some(mut event) = feed.next() {
             if let Some(run) = judge.as_mut().and_then(|judge| judge.add(&event))
@@ -175,14 +209,14 @@ fn receive(feed: &Feed, mut judge: Option<Judge>) -> mpsc::Receiver<Event> {
 struct Follower<'a> {
     args: &'a Args,
     server: &'a Server,
-    transcript: Transcript,
-    slurm: Controller,
+    transcript: &'a mut Transcript,
+    slurm: &'a mut Controller,
     batch: Batch,
     producer: Producer,
 }
 
 impl Follower<'_> {
-    /// Submits all entries of the job, and returns the time of its exit.
+    /// Submits all entries of a feed, and returns the time of its end.
     async fn follow(&mut self, mut events: mpsc::Receiver<Event>) -> Result<Timestamp> {
         let mut latest = SystemClock.now();
         loop {

@@ -128,8 +128,10 @@ impl<'a> Spools<'a> {
         None
     }
 
-    /// Tries to send the abandoned spools until `--retry-timeout` has passed.
-    pub(super) async fn linger(&self, marker: PrivateDir) {
+    /// Tries to send the abandoned spools until `--retry-timeout` has passed, if this shipper has the `marker`.
+    pub(super) async fn linger(&self, marker: Option<PrivateDir>) {
+        let Some(marker) = marker else { return };
+
         let start = Instant::now();
         while !self.resend().await && start.elapsed() < self.args.delivery.retry_timeout {
             sleep((start.elapsed() / RESEND_DELAY_DIVISOR).clamp(MIN_RESEND_DELAY, MAX_RESEND_DELAY)).await;

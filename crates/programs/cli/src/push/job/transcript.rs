@@ -97,6 +97,7 @@ impl Transcript {
             }
             Message::Terminated | Message::Interrupted => {}
             Message::Exit(code) => self.end(code, time),
+            Message::Closed => self.parser.end_source(time),
         }
     }
 
@@ -163,6 +164,9 @@ impl Transcript {
             };
             self.add_report(Occasion::Change, last_line.max(now) + 1);
         }
+
+        // Background output may follow, but says nothing new about the command.
+        self.report_due = Timestamp::MAX;
     }
 
     fn add_report(&mut self, occasion: Occasion, timestamp: Timestamp) {
@@ -256,6 +260,19 @@ mod tests {
             let report = last_report(&[], false, signal.into_iter().chain([Message::Exit(code)]).collect());
             assert_eq!((report.state, report.exit_code), (state, Some(code.into())));
         }
+    }
+
+    #[test]
+    fn background_output_adds_lines_but_no_reports() {
+        let mut transcript = start(&[], false);
+        transcript.add(Event { time: 1, message: Message::Exit(0) });
+        transcript.take_entries();
+
+        for message in [Message::Output { stream: 0, bytes: b"late\nunfinished".into() }, Message::Closed] {
+            transcript.add(Event { time: 3600 * SECOND, message });
+        }
+        let lines = transcript.take_entries().into_iter().map(|entry| entry.line);
+        assert_eq!(Vec::from_iter(lines), ["late", "unfinished"]);
     }
 
     #[test]
