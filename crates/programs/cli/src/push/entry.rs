@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use skald_formats::lines;
 use skald_formats::surrogates::replace_lone_surrogates;
-use skald_model::label_text::{is_label_name, sanitized_name};
+use skald_model::label_text::{is_label_name, sanitize_pairs};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_sender::Entry;
 
@@ -100,12 +100,26 @@ fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels
     let mut builder = LabelsBuilder::from_labels(base);
     for (name, value) in &pairs {
         ensure!(!name.is_empty(), "invalid label name {name:?}");
-        builder.set(&sanitized_name(name), value);
+        builder.set(name, value);
     }
 
     let labels = builder.build();
     ensure!(!labels.is_empty(), "entry has no labels; add a \"labels\" object or pass --label");
-    Ok(labels)
+    Ok(sanitize_labels(labels))
+}
+
+/// Returns `labels` under the names that the server would give them.
+fn sanitize_labels(labels: Labels) -> Labels {
+    if labels.iter().all(|(name, _)| is_label_name(name)) {
+        return labels;
+    }
+
+    let sent = labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
+    let mut sanitized = LabelsBuilder::default();
+    for (name, value) in sanitize_pairs([sent]) {
+        sanitized.set(&String::from_utf8_lossy(&name), &String::from_utf8_lossy(value));
+    }
+    sanitized.build()
 }
 
 /// Converts numbers and booleans to text.
@@ -115,21 +129,7 @@ fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>> 
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
         _ => bail!("invalid value of {name:?}: expected a string, number or boolean"),
     });
-    let pairs = pairs.collect::<Result<Vec<_>>>()?;
-    check_distinct(&pairs)?;
-    Ok(pairs)
-}
-
-/// Fails if two names that differ, such as `a.b` and `a_b`, are sanitized to the same one, which would lose a value.
-pub(super) fn check_distinct(pairs: &[(String, String)]) -> Result<()> {
-    for (name, value) in pairs.iter().filter(|(name, _)| !is_label_name(name)) {
-        let stored = sanitized_name(name);
-        let mut rivals = pairs.iter().filter(|(other, other_value)| other != name && other_value != value);
-        if let Some((other, _)) = rivals.find(|(other, _)| sanitized_name(other) == stored) {
-            bail!("{name} and {other} would both be stored as {stored}; rename one of them");
-        }
-    }
-    Ok(())
+    pairs.collect()
 }
 
 #[cfg(test)]
@@ -175,13 +175,26 @@ mod tests {
     }
 
     #[test]
+    fn keeps_every_value_of_colliding_names() {
+        let entry =
+            parse_jsonl(r#"{"line":"x","labels":{"a.b":1,"a_b":2},"metadata":{"c.d":3,"c_d":4}}"#).unwrap();
+        assert_eq!(entry.labels.to_string(), r#"{a_b="2", alt_a_b="1", job="x"}"#);
+        assert_eq!(entry.metadata, [("c.d".into(), "3".into()), ("c_d".into(), "4".into())]);
+    }
+
+    #[test]
+    fn record_overrides_the_flag_with_its_spelling() {
+        let flags = Labels::from_pairs([("a.b", "flag")]);
+        let entry = parse_json(r#"{"line":"x","labels":{"a.b":"record"}}"#, 7, &flags, &[]).unwrap();
+        assert_eq!(entry.labels.to_string(), r#"{a_b="record"}"#);
+    }
+
+    #[test]
     fn reports_invalid_json_entries() {
         let error = |text: &str| parse_jsonl(text).unwrap_err().to_string();
         assert!(error("plain").contains("invalid JSON entry"));
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
         assert!(error(r#"{"line":"x","labels":{"":"c"}}"#).contains("invalid label name"));
-        assert!(error(r#"{"line":"x","labels":{"a.b":1,"a_b":2}}"#).contains("both be stored as a_b"));
-        assert!(error(r#"{"line":"x","metadata":{"a.b":1,"a-b":2}}"#).contains("both be stored as a_b"));
         assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
         let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err().to_string();
         assert!(error.contains("--label"), "{error}");

@@ -30,7 +30,7 @@ use skald_records::line_time::DateOrder;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
-use super::entry::{InputEntry, InputFormat, check_distinct};
+use super::entry::{InputEntry, InputFormat};
 use super::limits::{ServerLimits, is_import_forbidden};
 use super::signals::ReadMode;
 use crate::files::decode::Medium;
@@ -111,11 +111,6 @@ impl InputFlags {
             tee: false,
             exec: Vec::new(),
         }
-    }
-
-    /// Fails if two names of `--label`, or of `--metadata`, would be stored as one.
-    pub(super) fn check_names(&self) -> Result<()> {
-        check_distinct(&self.labels).and_then(|()| check_distinct(&self.metadata))
     }
 
     /// Adds the labels that no flag has set.
@@ -233,7 +228,6 @@ impl Input {
         reporter: &Reporter,
         ended: CancellationToken,
     ) -> Result<Self> {
-        flags.check_names()?;
         for path in flags.paths.iter().filter(|path| *path != Path::new(walk::STDIN)) {
             if let Err(error) = path.metadata() {
                 // `skald push python3 train.py` names a command.
