@@ -121,11 +121,17 @@ impl Signs {
         let oldest = table.load(table.dates(TimeRange::ALL).into_iter().min()).await?;
         let has_entries = !oldest.blocks.is_empty();
         let has_flush = table.txns.keys().any(|id| id.starts_with(INGESTER_APP_PREFIX));
+        let began_without_flush = catalog.began_without_txn(tenant).await?;
 
+        // The first commit is deleted a day after a checkpoint. The times of receipt remain.
         let began_as_archive = table.original_creation().is_some_and(|created| {
             // The time of receipt is zero if it is unknown.
             let too_early = 1..created - MAX_FLUSH_DELAY_SECONDS;
-            oldest.blocks.iter().any(|block| !has_flush || too_early.contains(&block.origin.max_received))
+            began_without_flush
+                || oldest
+                    .blocks
+                    .iter()
+                    .any(|block| !has_flush || too_early.contains(&block.origin.max_received))
         });
         Ok(Self {
             has_entries,

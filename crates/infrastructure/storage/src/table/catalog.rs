@@ -32,6 +32,8 @@ use super::delete_lists::DeleteListCodec;
 use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use super::metrics::{ObjectKind, TableMetrics};
+use super::paths::commit_path;
+use super::replay::Replay;
 use super::snapshot::{NO_VERSION, Snapshot};
 use super::state::TableState;
 use super::tenant::{DayCache, MaintenanceReport, TenantTable, Tombstones, new_day_cache};
@@ -39,6 +41,7 @@ use super::view::TableView;
 use crate::block::{self, BlockMeta, PushList};
 use crate::day_index::DayIndexCache;
 use crate::reader::BlockReader;
+use crate::store::read_if_exists;
 use crate::store::retry::{RetryPolicy, RetryState};
 use crate::store::{is_full, put_object_with};
 
@@ -442,6 +445,14 @@ impl Catalog {
     /// Fails if the store fails.
     pub async fn has_delta_log(&self, tenant: &TenantId) -> Result<bool> {
         Ok(!self.table(tenant).list_log_files(None).await?.is_empty())
+    }
+
+    /// Returns `true` if the table's first commit still exists, and added blocks without a transaction identifier.
+    pub(crate) async fn began_without_txn(&self, tenant: &TenantId) -> Result<bool> {
+        let commit = read_if_exists(self.store(), &commit_path(&self.table_root(tenant), 0)).await;
+        let commit = commit.map_err(|e| self.table(tenant).store_error("read the first commit", e))?;
+        let replay = commit.and_then(|commit| Replay::from_commit(0, &commit).ok());
+        Ok(replay.is_some_and(|replay| !replay.changes.adds.is_empty() && replay.changes.txns.is_empty()))
     }
 
     /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files. One process

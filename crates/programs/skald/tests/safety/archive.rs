@@ -37,15 +37,18 @@ fn server_with_retention_keeps_an_archive() {
 }
 
 #[test]
-fn flush_of_another_tenant_does_not_make_an_archive_live() {
-    let data = tempfile::tempdir().unwrap();
-    write_archive(data.path());
-    let server = Server::start(data.path(), &["--set=no_auth_tenant=other"]);
-    server.push_aged("new", 0, &["stray"]).flush();
-    server.terminate();
-    fs::remove_file(data.path().join("tables").join(skald_storage::purpose::PATH)).unwrap();
+fn flush_does_not_make_an_archive_live() {
+    for arguments in [&[][..], &["--set=no_auth_tenant=other"]] {
+        let data = tempfile::tempdir().unwrap();
+        write_archive(data.path());
+        let server = Server::start(data.path(), arguments);
+        server.push_aged("new", 0, &["stray"]).flush();
+        server.terminate();
+        fs::remove_file(data.path().join("tables").join(skald_storage::purpose::PATH)).unwrap();
 
-    assert_eq!(Server::start(data.path(), &RETENTION).all_lines().unwrap(), ["archived"]);
+        let lines = Server::start(data.path(), &RETENTION).all_lines().unwrap();
+        assert_eq!(lines[0], "archived", "{arguments:?}");
+    }
 }
 
 #[test]
