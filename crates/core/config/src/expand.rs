@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::yaml::Node;
+use crate::yaml::{self, Node};
 
 /// Maximum nesting depth of references in defaults.
 const MAX_DEPTH: usize = 32;
+
+/// The characters from which on YAML drops text without an error, each with a substitute that means nothing to YAML.
+const INDICATORS: [(&str, &str); 3] = [("#", "\u{e000}"), ("!", "\u{e001}"), ("&", "\u{e002}")];
 
 /// The syntax of references. All dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`,
 /// and turn `$$` into `$`. Any other dollar is text, because it may be a part of a password.
@@ -20,11 +23,18 @@ pub enum Dialect {
     Collector,
 }
 
-/// A malformed reference.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: missing closing brace; expected ${{NAME}} or ${{NAME:-default}}")]
-pub struct Error {
-    line: usize,
+/// Why a file cannot be expanded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The reference in this line is malformed.
+    #[error("line {0}: missing closing brace; expected ${{NAME}} or ${{NAME:-default}}")]
+    Malformed(usize),
+    /// YAML would drop a part of the value of this variable.
+    #[error(
+        "YAML reads a #, ! or & in the value of {0} as a comment, a tag or an anchor, and would cut the value; \
+         write '${{{0}}}' in single quotes, or remove the comment from the value"
+    )]
+    Cut(String),
 }
 
 /// The result of [`expand`].
@@ -42,14 +52,17 @@ pub struct Expanded {
 /// Expands the references in `text`. `lookup` returns the value of a variable.
 ///
 /// # Errors
-/// Fails if a reference is malformed.
+/// Fails if a reference is malformed, or if YAML would cut its value.
 pub fn expand(
     text: &str,
     dialect: Dialect,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Expanded, Error> {
-    let mut expander = Expander { dialect, lookup, unset: BTreeSet::new(), ambiguous: BTreeSet::new() };
+    let mut expander = Expander::new(dialect, lookup);
     let expanded = expander.expand(text)?;
+    if let Some(name) = expander.used.iter().find(|name| is_cut(name, text, &expanded, dialect, lookup)) {
+        return Err(Error::Cut(name.clone()));
+    }
 
     // A longer run of backslashes shows that the author knows of the rule.
     let has_lone_pair = |line: &str| line.split(|c| c != '\\').any(|run| run.len() == 2);
@@ -72,6 +85,37 @@ pub fn expand(
     let braceless_line =
         text.lines().position(|line| has_braceless_name(line, lookup)).map(|index| index + 1);
     Ok(Expanded { text: expanded, warnings, braceless_line })
+}
+
+/// Returns `true` if the document `expanded` would read differently if the [`INDICATORS`] in the variable `name` were text.
+fn is_cut(
+    name: &str,
+    text: &str,
+    expanded: &str,
+    dialect: Dialect,
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> bool {
+    let value = lookup(name).unwrap_or_default();
+    let shielded =
+        INDICATORS.iter().fold(value.clone(), |text, (real, substitute)| text.replace(real, substitute));
+    // A value with several lines is a piece of YAML, which may have comments.
+    if shielded == value || value.contains('\n') {
+        return false;
+    }
+
+    let shielded_lookup = |other: &str| if other == name { Some(shielded.clone()) } else { lookup(other) };
+    let Ok(reference) = Expander::new(dialect, &shielded_lookup).expand(text) else { return false };
+    let read = |document: &str| Some(scalars(&yaml::parse_first(document, yaml::Options::default()).ok()?));
+    read(&reference).is_some_and(|intended| read(expanded) != Some(intended))
+}
+
+/// Returns the keys and values at or below `node`, with the [`INDICATORS`] in place of their substitutes.
+fn scalars(node: &Node) -> Vec<String> {
+    let restore = |text: &str| {
+        INDICATORS.iter().fold(text.to_owned(), |text, (real, substitute)| text.replace(substitute, real))
+    };
+    let children = node.items().iter().chain(node.pairs().iter().flat_map(|(key, value)| [key, value]));
+    node.as_str().map(restore).into_iter().chain(children.flat_map(scalars)).collect()
 }
 
 /// Returns `true` if `line` has `$NAME` outside a comment, and that variable is set.
@@ -113,12 +157,17 @@ pub fn find_references(node: &Node) -> Vec<Reference<'_>> {
 struct Expander<'a> {
     dialect: Dialect,
     lookup: &'a dyn Fn(&str) -> Option<String>,
+    used: BTreeSet<String>,
     unset: BTreeSet<String>,
     /// Expressions that look like a name with a hyphen, and were read as a name with a default.
     ambiguous: BTreeSet<String>,
 }
 
-impl Expander<'_> {
+impl<'a> Expander<'a> {
+    fn new(dialect: Dialect, lookup: &'a dyn Fn(&str) -> Option<String>) -> Self {
+        Self { dialect, lookup, used: BTreeSet::new(), unset: BTreeSet::new(), ambiguous: BTreeSet::new() }
+    }
+
     fn expand(&mut self, text: &str) -> Result<String, Error> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -129,7 +178,7 @@ impl Expander<'_> {
             let before = &text[..text.len() - tail.len()];
 
             let Some(after) = self.expand_one(tail, &mut out) else {
-                return Err(Error { line: before.split('\n').count() });
+                return Err(Error::Malformed(before.split('\n').count()));
             };
             rest = after;
         }
@@ -179,6 +228,7 @@ impl Expander<'_> {
         // Kubernetes allows hyphens in names, so `${data-dir}` is either that variable, or `data` with a default.
         if self.dialect != Dialect::Collector && modifier.starts_with('-') {
             if let Some(value) = (self.lookup)(expression) {
+                self.used.insert(expression.to_owned());
                 return Some(value);
             }
             if name.contains(char::is_lowercase) && (self.lookup)(name).is_none() {
@@ -186,6 +236,7 @@ impl Expander<'_> {
             }
         }
 
+        self.used.insert(name.to_owned());
         let value = (self.lookup)(name);
         // In Promtail, `:?` supplies a default instead of failing.
         let operators: &[&str] = match self.dialect {
@@ -324,7 +375,7 @@ mod tests {
 
     #[test]
     fn reports_mistakes() {
-        assert_eq!(expand("a\n${A-x}", Dialect::Collector, &lookup).unwrap_err(), Error { line: 2 });
+        assert_eq!(expand("a\n${A-x}", Dialect::Collector, &lookup).unwrap_err(), Error::Malformed(2));
         let warnings = expand("${A} ${B:15d} ${C:-}", Dialect::Server, &lookup).unwrap().warnings;
         assert_eq!(
             warnings,
@@ -335,6 +386,18 @@ mod tests {
             crate::yaml::parse("- replacement: ${1}/${pod}\n- key: ${s3_key:-secret}", Default::default())
                 .unwrap();
         assert_eq!(find_references(&root), [Reference { name: "s3_key", line: 2 }]);
+    }
+
+    #[test]
+    fn refuses_a_value_that_yaml_would_cut() {
+        let error = |text, value: &str| expand(text, Dialect::Server, &|_| Some(value.to_owned())).err();
+        for value in ["blue #heron", "#heron", "!heron", "!blue heron", "&heron"] {
+            assert_eq!(error("key: ${A}\nb: 1", value), Some(Error::Cut("A".to_owned())), "{value}");
+            assert_eq!(error("key: '${A}'\nb: \"${A}\" # ${A}\nc: |\n  ${A}", value), None, "{value}");
+        }
+        for value in ["blue#heron!&", "[a, b!]", "'a #b'", "\n  a: 1 # one"] {
+            assert_eq!(error("key: ${A}", value), None, "{value}");
+        }
     }
 
     #[test]
