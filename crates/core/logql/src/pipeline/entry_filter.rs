@@ -601,6 +601,16 @@ mod tests {
             is_found
         };
         for line in [
+            r#"{"url":"/admin","query":{"path":"/h"}}"#,
+            r#"{"request_body":{"a":"}","b":{"c":1},"d":[{"path":"/h"}]}}"#,
+            r#"POST /admin body={"path":"/h"}"#,
+            "params={'path': '/h'}",
+            "url=/admin query.path=/h",
+        ] {
+            assert!(!own(line), "{line}");
+        }
+        for line in [
+            r#"{"req":{"query":{"path":"/a"},"path":"/h"}}"#,
             "url=/a,path=/h",
             "run --path=/h",
             "{'path': '/h'}",

@@ -23,6 +23,23 @@ pub const OWN_PREFIX: &str = "__own.";
 /// The names of the fields that hold a program's own text.
 const MESSAGE_NAMES: [&[u8]; 4] = [b"msg", b"message", b"log", b"event"];
 
+/// The names under which programs log what a client has sent.
+const CLIENT_NAMES: [&[u8]; 13] = [
+    b"args",
+    b"arguments",
+    b"body",
+    b"cookies",
+    b"data",
+    b"form",
+    b"headers",
+    b"input",
+    b"parameters",
+    b"params",
+    b"payload",
+    b"query",
+    b"variables",
+];
+
 /// Where a pair is in a line, from the most reliable place on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
@@ -45,6 +62,8 @@ struct Scanner {
     is_in_path: bool,
     /// Whether the current word has a question mark.
     is_in_query: bool,
+    /// How many of the open braces are, or lie in, a value with one of the [`CLIENT_NAMES`].
+    client_depth: usize,
 }
 
 impl Field {
@@ -110,12 +129,24 @@ fn precedes_message(text: &[u8]) -> bool {
     MESSAGE_NAMES.iter().any(|message| name.strip_suffix(*message).is_some_and(|rest| !ends_with_word(rest)))
 }
 
+/// Returns `true` if the brace or the dot that follows `text` opens what a client has sent.
+fn precedes_client_data(text: &[u8]) -> bool {
+    let name_end = text.iter().rposition(|byte| !b" :='\"\\".contains(byte)).map_or(0, |last| last + 1);
+    let is_whole = |rest: &[u8]| !rest.last().is_some_and(u8::is_ascii_alphanumeric);
+    CLIENT_NAMES.iter().any(|name| text[..name_end].strip_suffix(*name).is_some_and(is_whole))
+}
+
 impl Scanner {
     fn advance(&mut self, line: &[u8], position: usize) {
         for (index, byte) in (self.position..).zip(&line[self.position..position]) {
             match byte {
                 b'/' => self.is_in_path = true,
                 b'?' => self.is_in_query = true,
+                b'{' if self.is_in_quotes => {}
+                b'{' if self.client_depth > 0 || precedes_client_data(&line[..index]) => {
+                    self.client_depth += 1
+                }
+                b'}' if !self.is_in_quotes => self.client_depth = self.client_depth.saturating_sub(1),
                 b',' | b'|' => self.is_in_path = false,
                 b'"' | b' ' | b'\t' | b'\n' => {
                     self.is_in_path = false;
@@ -132,10 +163,10 @@ impl Scanner {
         self.position = position;
     }
 
-    /// Returns the place of the name between `before` and `after`, or `None` if it is a part of a URL, of a value or of
-    /// another name.
+    /// Returns the place of the name between `before` and `after`, or `None` if it is a part of a URL, of a value, of a
+    /// client's data or of another name.
     fn place(&self, before: &[u8], after: &[u8]) -> Option<Place> {
-        if self.is_in_path || self.is_in_query {
+        if self.is_in_path || self.is_in_query || self.client_depth > 0 {
             return None;
         }
 
@@ -145,7 +176,7 @@ impl Scanner {
             [.., b'&' | b'=' | b'%' | b'#'] => None,
             [.., previous, b'-'] if previous.is_ascii_alphanumeric() => None,
             _ if is_quoted => precedes_message(&before[..self.quote]).then_some(Place::Quoted),
-            [.., b'.'] => Some(Place::Qualified),
+            [parent @ .., b'.'] => (!precedes_client_data(parent)).then_some(Place::Qualified),
             _ => Some(Place::Plain),
         }
     }
