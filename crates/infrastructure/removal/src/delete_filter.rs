@@ -129,6 +129,7 @@ mod tests {
         assert_eq!(deleted(r#"| json | __error__="" | status > 500"#), [0]);
         assert_eq!(deleted("| json | status > 500 | drop __error__"), [0]);
         assert_eq!(deleted(r#"| json | level != "info""#), [0, 3]);
+        assert_eq!(deleted(r#"| json | drop __error__, __error_details__ | level != "info""#), [0, 3]);
         assert_eq!(deleted(r#"| json | from != ip("10.0.0.0/8")"#), [1]);
         assert_eq!(deleted(r#"| json | line_format "{{.level}}" != "info""#), [0, 3]);
     }

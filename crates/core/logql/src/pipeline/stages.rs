@@ -105,10 +105,19 @@ impl EntryEvaluation<'_> {
                 return Err(Halt::NeedsLine);
             }
             Op::Decolorize => self.decolorize(),
-            Op::Drop(targets) => drop_labels(self.state, targets),
+            Op::Drop(targets) => self.drop_labels(targets),
             Op::Keep(targets) => keep_labels(self.state, targets),
         }
         Ok(())
+    }
+
+    fn drop_labels(&mut self, targets: &[NamedMatcher]) {
+        let error = self.state.error();
+        drop_labels(self.state, targets);
+        // Dropping `__error__` does not bring the labels that the failed stage has missed.
+        if self.requires_certainty && !error.is_empty() {
+            self.state.set_error(error, None);
+        }
     }
 
     #[inline]
