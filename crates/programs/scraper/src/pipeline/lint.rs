@@ -18,6 +18,14 @@ use super::{capture, cri, filter, geoip, json, labels, launcher, multiline, temp
 /// Text that no expression is meant to match.
 const UNLIKELY_LINE: &[u8] = b"\x01 \x02";
 
+const GROUPS_MISS: &str = "only the groups are replaced, so the rest of a match stays; put the secret in (…), and the rest in (?:…)";
+
+/// Parts of an expression or of its replacement that show that a `replace` stage is meant to hide something.
+const SIGNS_OF_MASK: [&str; 14] = [
+    "**", "xxx", "###", "redact", "mask", "hidden", "remov", "hash", "passw", "pwd", "secret", "token",
+    "key", "auth",
+];
+
 /// A mistake in a stage.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Mistake {
@@ -43,6 +51,9 @@ pub fn find_mistakes(stages: &[Yaml]) -> Vec<Mistake> {
         }
         if let Some(problem) = stage.empty_condition() {
             report(problem, true);
+        }
+        if stage.name == "replace" && stage.regex().as_ref().is_some_and(groups_miss_the_secret) {
+            report(GROUPS_MISS.to_owned(), stage.writes_mask());
         }
         if let Some(problem) = stage.false_promise().or_else(|| stage.lost_result(&flat[index + 1..])) {
             report(problem, false);
@@ -88,6 +99,12 @@ impl<'a> StageText<'a> {
         }
     }
 
+    /// Returns `true` if this `replace` stage is meant to hide text, rather than to reword it.
+    fn writes_mask(&self) -> bool {
+        let text = format!("{} {}", self.text("expression"), self.text("replace")).to_lowercase();
+        SIGNS_OF_MASK.iter().any(|sign| text.contains(sign))
+    }
+
     /// Describes a condition that lacks its value, as after the expansion of an unset variable.
     fn empty_condition(&self) -> Option<String> {
         let is_blank =
@@ -128,9 +145,6 @@ impl<'a> StageText<'a> {
         match self.name {
             "regex" if !self.has_named_group() => Some(
                 "the expression has no named group such as (?P<name>…), so it extracts nothing".to_owned(),
-            ),
-            "replace" if groups_miss_the_secret(&self.regex()?) => Some(
-                "only the groups are replaced, so the rest of a match stays; put the secret in (…), and the rest in (?:…)".to_owned(),
             ),
             "drop" if self.get("value").is_some_and(|value| value == "") => {
                 Some("value is empty, so lines that lack the source are dropped too".to_owned())
@@ -290,6 +304,9 @@ mod tests {
             ("drop: {longer_than: 0}", "longer_than is zero"),
             ("drop: {older_than: 0s}", "older_than is zero"),
             ("sampling: {}", "rate is missing"),
+            (r"replace: {expression: '(password|token)=\S+'}", "only the groups"),
+            (r"replace: {expression: 'password=(\S)+'}", "only the groups"),
+            (r"replace: {expression: '(\d{4} ){3}\d{4}', replace: '****'}", "only the groups"),
             ("match: {selector: '{a=\"b\"} |= \"\"', action: drop}", "empty condition"),
         ];
         check(&cases, true);
@@ -302,8 +319,7 @@ mod tests {
             ("regex: {expression: '(a)'}", "no named group"),
             ("drop: {expression: 'debug|'}", "every line"),
             ("drop: {source: a, value: ''}", "lack the source"),
-            (r"replace: {expression: '(password|token)=\S+'}", "only the groups"),
-            (r"replace: {expression: 'password=(\S)+'}", "only the groups"),
+            (r"replace: {expression: '(WARN|WARNING) \w+', replace: warn}", "only the groups"),
             ("labeldrop: ['secret_.*']", "matches no label"),
             (
                 "json: {expressions: {msg: }}, replace: {source: msg, expression: (x)}",
