@@ -29,6 +29,8 @@ pub(super) struct Expander {
     expanded: Vec<(String, String)>,
     /// The bytes that are reserved for `expanded`, in addition to those that `meter` has counted.
     expanded_bytes: usize,
+    /// The labels of the series in progress, as templates see them.
+    masked_labels: Option<Labels>,
     /// The results of the queries that the next template has requested.
     pub(super) query_results: QueryResults,
     pub(super) meter: Meter,
@@ -53,6 +55,7 @@ impl Expander {
             expanded_bytes: 0,
             query_results: QueryResults::new(),
             meter,
+            masked_labels: None,
             alerts: vec![],
         }
     }
@@ -74,7 +77,9 @@ impl Expander {
 
             let next_template = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len());
             if let Some(template) = next_template {
-                let labels = TemplateLabels(without_named_credentials(sample.labels));
+                let masked =
+                    self.masked_labels.get_or_insert_with(|| without_named_credentials(sample.labels));
+                let labels = TemplateLabels(masked.clone());
                 let data =
                     TemplateData { labels, value: sample.value, external: &self.external, now: self.time };
                 match data.expand(template, &self.query_results) {
@@ -83,6 +88,7 @@ impl Expander {
                 }
             } else {
                 self.samples.pop_front();
+                self.masked_labels = None;
                 self.finish_alert(sample)?;
             }
 

@@ -25,60 +25,43 @@ pub struct LocalRuleStore {
     directory: PathBuf,
     /// If multi-tenancy is disabled, the only tenant that has logs.
     only_tenant: Option<String>,
-    /// The misplaced files and directories that have been reported.
-    misplaced: Mutex<BTreeSet<PathBuf>>,
-    /// The rule files among them, or the first in each directory.
-    misplaced_files: Mutex<Vec<PathBuf>>,
-    presence: Mutex<Presence>,
+    last_scan: Mutex<Scan>,
 }
 
-/// Whether the directory exists. Files of Loki often name one that never does, so only its loss is a fault.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Presence {
-    #[default]
-    Never,
-    Present,
-    Gone,
+/// What keeps rules from loading.
+#[derive(Default)]
+struct Scan {
+    /// The misplaced files and directories.
+    misplaced: BTreeSet<PathBuf>,
+    /// The rule files among them, or the first in each directory.
+    misplaced_files: Vec<PathBuf>,
+    is_missing: bool,
 }
 
 impl LocalRuleStore {
     /// Creates a store rooted at `directory`, which need not exist yet.
     /// It warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
     pub fn new(directory: PathBuf, only_tenant: Option<String>) -> Self {
-        Self {
-            directory,
-            only_tenant,
-            misplaced: Mutex::default(),
-            misplaced_files: Mutex::default(),
-            presence: Mutex::default(),
-        }
+        Self { directory, only_tenant, last_scan: Mutex::default() }
     }
 
     /// Warns once about each path whose rules have no effect.
     async fn report_misplaced(&self) {
         let only_tenant = self.only_tenant.clone();
         let search = move |directory: &Path| {
-            let found = find_misplaced(directory, only_tenant.as_deref())?;
-            let files = found.iter().filter_map(|path| find_rule_file(path, MAX_MISPLACED_DEPTH)).collect();
-            Ok((found, files, directory.is_dir(), directory.is_symlink()))
+            let misplaced = find_misplaced(directory, only_tenant.as_deref())?;
+            let files = misplaced.iter().filter_map(|path| find_rule_file(path, MAX_MISPLACED_DEPTH));
+            Ok(Scan { misplaced_files: files.collect(), misplaced, is_missing: !directory.is_dir() })
         };
         // Loading the rules reports the same error.
-        let Ok((found, files, exists, is_link)) = self.read_blocking(search).await else { return };
-        let mut presence = self.presence.lock();
-        if exists {
-            *presence = Presence::Present;
-        } else if is_link || *presence == Presence::Present {
-            *presence = Presence::Gone;
-        }
-        drop(presence);
-        *self.misplaced_files.lock() = files;
+        let Ok(scan) = self.read_blocking(search).await else { return };
 
         let expected = self.expected_directory();
-        let mut reported = self.misplaced.lock();
-        for path in found.difference(&reported) {
+        let mut last_scan = self.last_scan.lock();
+        for path in scan.misplaced.difference(&last_scan.misplaced) {
             tracing::warn!(path = %path.display(), "rules here have no effect; put their files directly into {}", expected.display());
         }
-        *reported = found;
+        *last_scan = scan;
     }
 
     fn expected_directory(&self) -> PathBuf {
@@ -109,9 +92,9 @@ impl RuleStore for LocalRuleStore {
         let describe = |path: &PathBuf| {
             format!("{} has no effect unless it is directly in {}", path.display(), expected.display())
         };
-        let is_gone = *self.presence.lock() == Presence::Gone;
-        let loss = is_gone.then(|| format!("the rule directory {} is gone", self.directory.display()));
-        self.misplaced_files.lock().iter().map(describe).chain(loss).collect()
+        let scan = self.last_scan.lock();
+        let missing = format!("the rule directory {} does not exist", self.directory.display());
+        scan.misplaced_files.iter().map(describe).chain(scan.is_missing.then_some(missing)).collect()
     }
 
     async fn groups_as_of(&self, tenant: &TenantId, _: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
@@ -264,17 +247,19 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("rules");
         let rules = LocalRuleStore::new(root.clone(), None);
+        let missing = [format!("the rule directory {} does not exist", root.display())];
         rules.tenants().await.unwrap();
-        assert!(rules.misplaced().is_empty());
+        assert_eq!(rules.misplaced(), missing);
 
         fs::create_dir_all(root.join("t")).unwrap();
         std::os::unix::fs::symlink("moved.yml", root.join("t/a.yml")).unwrap();
         let tenants = rules.tenants().await.unwrap();
         assert!(rules.groups_as_of(&tenants[0], AsOf::Now).await.unwrap()["a.yml"].is_err());
+        assert!(rules.misplaced().is_empty());
 
         fs::remove_dir_all(&root).unwrap();
         rules.tenants().await.unwrap();
-        assert_eq!(rules.misplaced(), [format!("the rule directory {} is gone", root.display())]);
+        assert_eq!(rules.misplaced(), missing);
     }
 
     #[test]
