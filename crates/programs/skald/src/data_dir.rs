@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::{getegid, geteuid, umask};
 use skald_runtime::is_group_directory;
-use skald_server_config::Config;
+use skald_server_config::{Config, Storage};
 
 const PRIVATE: u32 = 0o700;
 const OTHERS: u32 = 0o007;
@@ -25,6 +25,8 @@ pub(crate) struct DataDir {
     internal: [PathBuf; 3],
     /// The directory of a filesystem store, without its prefix.
     tables: Option<PathBuf>,
+    /// The directories of the filesystem stores: the tables and the archive.
+    stores: Vec<PathBuf>,
     /// The mode of a directory for which nobody has chosen one.
     default_mode: u32,
 }
@@ -36,10 +38,12 @@ impl DataDir {
         umask(mask);
 
         let cache = &config.chunk_store_config.chunk_cache_config.disk_cache.directory;
+        let stores = [Some(&config.common.storage), config.compactor.archive()].into_iter().flatten();
         Self {
             root: config.common.path_prefix.clone(),
             internal: [&config.ingester.wal.dir, &config.ruler.wal.dir, cache].map(Clone::clone),
-            tables: config.common.storage.store_config().filesystem.map(|tables| tables.directory),
+            tables: directory(&config.common.storage),
+            stores: stores.filter_map(directory).collect(),
             default_mode: u32::from(
                 mask.complement().intersection(Mode::RWXU | Mode::RWXG | Mode::RWXO).bits() as u16,
             ),
@@ -50,6 +54,21 @@ impl DataDir {
     pub(crate) fn protect(&self) -> Option<String> {
         let error = self.set_modes().err()?;
         Some(format!("failed to set who can read the data directory {}: {error}", self.root.display()))
+    }
+
+    /// Makes the directory of a new backup private, unless somebody has shared it.
+    pub(crate) fn protect_backup(&self, backup: &Storage) -> io::Result<()> {
+        directory(backup).map_or(Ok(()), |dir| self.close_new_store(&dir))
+    }
+
+    /// Closes a directory that somebody has just made for a store. One that has files may have readers.
+    fn close_new_store(&self, dir: &Path) -> io::Result<()> {
+        let is_root_shared = !self.is_open_by_default(&self.root) || is_volume(&self.root);
+        let is_shared = is_volume(dir) || (dir.starts_with(&self.root) && is_root_shared);
+        if !is_shared && self.is_open_by_default(dir) && dir.read_dir()?.next().is_none() {
+            fs::set_permissions(dir, Permissions::from_mode(PRIVATE))?;
+        }
+        Ok(())
     }
 
     fn set_modes(&self) -> io::Result<()> {
@@ -68,6 +87,7 @@ impl DataDir {
         if own_tables.is_some_and(|tables| open.contains(&tables)) && has_only_open(self.root.read_dir()?) {
             open.push(&self.root);
         }
+        self.stores.iter().filter(|dir| !open.contains(dir)).try_for_each(|dir| self.close_new_store(dir))?;
         open.into_iter().try_for_each(|dir| fs::set_permissions(dir, Permissions::from_mode(PRIVATE)))
     }
 
@@ -94,6 +114,11 @@ impl DataDir {
     }
 }
 
+/// Returns the directory of a filesystem store, without its prefix.
+fn directory(storage: &Storage) -> Option<PathBuf> {
+    Some(storage.store_config().filesystem?.directory)
+}
+
 /// Returns `true` if `dir` is a mount point, as the volume of a container is.
 fn is_volume(dir: &Path) -> bool {
     let device = |dir: &Path| dir.metadata().map(|metadata| metadata.dev()).ok();
@@ -115,8 +140,10 @@ mod tests {
         fs::set_permissions(&root, Permissions::from_mode(root_mode)).unwrap();
 
         let internal = ["wal", "ruler-wal", "cache"].map(|name| root.join(name));
+        let tables = root.join("tables");
+        let stores = vec![tables.clone()];
         let data =
-            DataDir { tables: Some(root.join("tables")), internal, root: root.clone(), default_mode: 0o755 };
+            DataDir { tables: Some(tables), stores, internal, root: root.clone(), default_mode: 0o755 };
         assert_eq!(data.protect(), None);
         ["", "tables", "wal"].map(|name| Some(root.join(name).metadata().ok()?.mode() & 0o777))
     }
@@ -130,6 +157,23 @@ mod tests {
     fn directory_that_may_hold_other_files_keeps_its_mode() {
         assert_eq!(protect(0o755, &["tables", "wal", "notes"]), [0o755, 0o700, 0o700].map(Some));
         assert_eq!(protect(0o755, &[]), [Some(0o755), None, None]);
+    }
+
+    #[test]
+    fn new_store_elsewhere_becomes_private_unless_it_was_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = ["new", "shared", "used"].map(|name| dir.path().join(name));
+        for (store, mode) in stores.iter().zip([0o755, 0o750, 0o755]) {
+            fs::create_dir(store).unwrap();
+            fs::set_permissions(store, Permissions::from_mode(mode)).unwrap();
+        }
+        fs::create_dir(stores[2].join("_skald")).unwrap();
+
+        let root = dir.path().join("data");
+        let internal = ["wal", "ruler-wal", "cache"].map(|name| root.join(name));
+        let data = DataDir { root, internal, tables: None, stores: stores.to_vec(), default_mode: 0o755 };
+        assert_eq!(data.protect(), None);
+        assert_eq!(stores.map(|store| store.metadata().unwrap().mode() & 0o777), [0o700, 0o750, 0o755]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::config_args::ConfigArgs;
 use crate::backup::{self, Options};
+use crate::data_dir::DataDir;
 use crate::stores::{self, Access};
 
 #[derive(Debug, Args)]
@@ -48,6 +49,9 @@ pub(crate) struct BackupArgs {
 pub(crate) async fn run(args: &BackupArgs) -> Result<()> {
     let config = args.config.load()?.config;
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
+    if let Err(error) = DataDir::new(&config).protect_backup(&storage) {
+        outln!("warning: failed to set who can read {}: {error}", storage.location());
+    }
     let source = stores::open(&config, &config.common.storage, Access::Read).await?;
 
     // A failed flush does not stop the backup, because the new copy is still more recent than the previous one.
