@@ -73,6 +73,8 @@ struct WatchState<S: FileSource> {
     last_valid: Arc<S::Value>,
     /// The contents at the last poll, if they differed from `applied`.
     pending: Option<S::Files>,
+    /// Whether the current value was degraded for `pending`.
+    is_degraded_for_pending: bool,
 }
 
 impl<S: FileSource> FileWatcher<S> {
@@ -84,7 +86,12 @@ impl<S: FileSource> FileWatcher<S> {
         let files = source.read()?;
         let value = Arc::new(source.build_initial(&files)?);
         source.on_poll(true);
-        let state = WatchState { applied: Some(files), last_valid: value.clone(), pending: None };
+        let state = WatchState {
+            applied: Some(files),
+            last_valid: value.clone(),
+            pending: None,
+            is_degraded_for_pending: false,
+        };
         Ok(Self { source, value: RwLock::new(value), state: Mutex::new(state) })
     }
 
@@ -152,14 +159,18 @@ impl<S: FileSource> FileWatcher<S> {
         }
         if previous.as_ref() != Some(&files) {
             state.pending = Some(files);
+            state.is_degraded_for_pending = false;
             return Ok(None);
         }
 
         let value = match self.source.build(&files) {
             Ok(value) => Arc::new(value),
             Err(error) => {
-                if let Some(degraded) = self.source.degrade(&files, &state.last_valid) {
+                if !state.is_degraded_for_pending
+                    && let Some(degraded) = self.source.degrade(&files, &state.last_valid)
+                {
                     state.applied = None;
+                    state.is_degraded_for_pending = true;
                     *self.value.write() = Arc::new(degraded);
                 }
                 // Keep the contents pending, so that the next poll fails too instead of debouncing them again.

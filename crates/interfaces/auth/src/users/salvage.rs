@@ -4,7 +4,8 @@
 //! typo lock out every agent. Each entry is therefore read by itself, and works only if it says what it said before. An invalid
 //! file thus grants nothing new, and nothing that it no longer lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::Hash;
 
 use serde_json::Value;
 
@@ -18,31 +19,35 @@ impl Users {
     pub(super) fn confirmed_by(&self, yaml: &str) -> Self {
         let entries: Vec<_> =
             split_entries(yaml).iter().filter_map(|entry| Self::parse(entry).ok()).collect();
-        let uncommented: Vec<_> = significant_lines(yaml).collect();
-        let mentions = |hash: &str| uncommented.iter().any(|line| line.contains(hash));
+        let users = unanimous(entries.iter().flat_map(|entry| &entry.users));
+        let groups = unanimous(entries.iter().flat_map(|entry| &entry.groups));
+        let tokens = || entries.iter().flat_map(|entry| &entry.tokens);
+        let tokens_by_hash = unanimous(tokens());
+        // A second entry with its name may be meant to replace a token.
+        let hashes_by_name = unanimous(tokens().map(|(hash, account)| (account.name(), hash)));
+
+        let is_separator = |c: char| c.is_whitespace() || "'\"{}[]".contains(c);
+        let words = significant_lines(yaml).flat_map(|line| line.split(is_separator));
+        let words: HashSet<_> = words.map(|word| word.trim_end_matches(',')).collect();
 
         let mut confirmed = Self::default();
         for (name, user) in &self.users {
-            if all_agree(entries.iter().filter_map(|entry| entry.users.get(name)), &user) {
+            if users.get(name) == Some(&user) {
                 confirmed.users.insert(name.clone(), user.clone());
-            } else if mentions(user.password.as_str()) {
+            } else if words.contains(user.password.as_str()) {
                 confirmed.suspended_users.insert(name.clone());
             }
         }
         for (hash, account) in &self.tokens {
-            // A second entry with its name may be meant to replace its token.
-            let is_meant = |entry: &&Self| {
-                entry.tokens.contains_key(hash) || entry.token_by_name(account.name()).is_some()
-            };
-            if all_agree(entries.iter().filter(is_meant).map(|entry| entry.tokens.get(hash)), &Some(account))
+            if tokens_by_hash.get(hash) == Some(&account) && hashes_by_name.get(account.name()) == Some(&hash)
             {
                 confirmed.tokens.insert(*hash, account.clone());
-            } else if mentions(&hash.to_hex()) {
+            } else if words.contains(hash.to_hex().as_str()) {
                 confirmed.suspended_tokens.insert(*hash);
             }
         }
         for (name, grants) in &self.groups {
-            if all_agree(entries.iter().filter_map(|entry| entry.groups.get(name)), &grants) {
+            if groups.get(name) == Some(&grants) {
                 confirmed.groups.insert(name.clone(), grants.clone());
             }
         }
@@ -59,9 +64,16 @@ impl Users {
     }
 }
 
-/// Returns `true` if there are `versions`, and each equals `expected`.
-fn all_agree<T: PartialEq>(mut versions: impl Iterator<Item = T>, expected: &T) -> bool {
-    versions.next().is_some_and(|first| first == *expected && versions.all(|other| other == first))
+/// Returns the keys of `pairs` that always have the same value.
+fn unanimous<K: Eq + Hash, V: PartialEq>(pairs: impl Iterator<Item = (K, V)>) -> HashMap<K, V> {
+    let mut values = HashMap::<K, Option<V>>::new();
+    for (key, value) in pairs {
+        match values.get_mut(&key) {
+            Some(first) => drop(first.take_if(|first| *first != value)),
+            None => drop(values.insert(key, Some(value))),
+        }
+    }
+    values.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }
 
 /// Returns one users file for each entry of `yaml`.
