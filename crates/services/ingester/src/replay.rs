@@ -38,15 +38,17 @@ const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How often replay checks whether flushes have freed memory.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Record counts by outcome.
+/// The result of a replay: record counts by outcome, and whether all records could be read.
 #[derive(Clone, Copy, Debug, Default)]
-struct ReplayStats {
+pub(crate) struct ReplayStats {
     replayed: u64,
     /// Already flushed.
     skipped: u64,
     quarantined: u64,
     /// Left in the WAL because the tenant's table is unreadable or unwritable.
     deferred: u64,
+    /// See [`Replay::has_lost_records`].
+    pub(crate) has_lost_records: bool,
 }
 
 /// The table state that determines which of a tenant's records are replayed.
@@ -61,12 +63,13 @@ struct ReplayBounds {
 
 /// Replays the WAL into memory, skipping flushed records and flushing whenever memory fills up. Records of
 /// tenants with unusable tables are deferred: they stay in the WAL for [`retry_deferred`].
-pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
+pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<ReplayStats> {
     let started = tokio::time::Instant::now();
     let metrics = &core.metrics.wal;
     metrics.replay_active.set(1);
 
-    let ReplayStats { replayed, skipped, quarantined, deferred } = replay_records(core, replay, None).await?;
+    let stats = replay_records(core, replay, None).await?;
+    let ReplayStats { replayed, skipped, quarantined, deferred, .. } = stats;
     crate::flush::truncate_wal(core).await;
 
     metrics.replay_active.set(0);
@@ -92,7 +95,7 @@ pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
             "deferred WAL replay for tenants with unreadable or unwritable tables; see `skald table check`"
         );
     }
-    Ok(())
+    Ok(stats)
 }
 
 /// Periodically retries the replay of deferred tenants until none remain.
@@ -138,7 +141,7 @@ async fn replay_records(
         let Chunk { records, rest } =
             prefetch.await.map_err(|e| Error::internal(format!("WAL reader panicked: {e}")))?;
         if records.is_empty() {
-            return Ok(pass.stats);
+            return Ok(ReplayStats { has_lost_records: rest.has_lost_records(), ..pass.stats });
         }
         // Prefetch the next chunk while this one is inserted.
         prefetch = blocking(move || read_chunk(rest));

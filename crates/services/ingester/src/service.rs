@@ -79,6 +79,7 @@ pub struct Ingester {
     underreplicated_warning: LogThrottle,
     zones: parking_lot::Mutex<Zones>,
     floor: Floor,
+    has_lost_records: bool,
 }
 
 /// Whether the write quorums of the pushes since the start have spanned zones.
@@ -118,7 +119,7 @@ impl Ingester {
         spawn_flush_tasks(&tasks, &core, flush_rx);
 
         let pool = Arc::new(WorkPool::new(CONCURRENT_QUERIES));
-        let ingester = Arc::new(Self {
+        let mut ingester = Self {
             core,
             tasks,
             instance,
@@ -129,17 +130,21 @@ impl Ingester {
             underreplicated_warning: LogThrottle::default(),
             zones: parking_lot::Mutex::new(Zones::Spanned),
             floor: Floor::default(),
-        });
+            has_lost_records: false,
+        };
 
-        if let Some(replay) = replay
-            && let Err(e) = replay::replay(&ingester.core, replay).await
-        {
-            ingester.stop().await;
-            return Err(e.into());
+        if let Some(replay) = replay {
+            match replay::replay(&ingester.core, replay).await {
+                Ok(stats) => ingester.has_lost_records = stats.has_lost_records,
+                Err(error) => {
+                    ingester.stop().await;
+                    return Err(error.into());
+                }
+            }
         }
 
         spawn_maintenance_tasks(&ingester.tasks, &ingester.core);
-        Ok(ingester)
+        Ok(Arc::new(ingester))
     }
 
     async fn decompress(&self, tenant: &TenantId, batch: CompressedBatch) -> Result<Batch> {
@@ -246,7 +251,7 @@ impl Ingester {
 
     /// Returns `true` if the replay has found that a part of the WAL is missing, or has skipped corrupt records.
     pub fn has_lost_records(&self) -> bool {
-        self.core.metrics.wal.corruptions.get() > 0
+        self.has_lost_records
     }
 
     /// Returns `true` if entries of `tenant` are not in its table yet.

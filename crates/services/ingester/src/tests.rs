@@ -353,7 +353,26 @@ async fn damaged_compressed_record_loses_only_its_own_entries() {
         let node = Node::start(config, &table).await;
         assert_eq!(node.visible("t").await, [entry("a", START, "one"), entry("a", START + 2, "three")]);
         assert_eq!(dir.path().join("quarantine/t").exists(), has_valid_checksum);
+        assert_eq!(node.ingester.has_lost_records(), !has_valid_checksum);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_replay_decides_whether_records_are_lost() {
+    let (dir, table) = storage();
+    let node = Node::start(config(dir.path()), &table).await;
+    node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
+    node.ingester.core.metrics.wal.corruptions.inc();
+    assert!(!node.ingester.has_lost_records());
+
+    node.crash().await;
+    let node = Node::start(config(dir.path()), &table).await;
+    assert!(!node.ingester.has_lost_records());
+    node.push("t", &[("a", &[(START, "two", "")])]).await.unwrap();
+    node.crash().await;
+
+    std::fs::remove_file(dir.path().join(format!("{:020}.wal", 2))).unwrap();
+    assert!(Node::start(config(dir.path()), &table).await.ingester.has_lost_records());
 }
 
 #[tokio::test(flavor = "multi_thread")]

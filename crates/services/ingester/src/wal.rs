@@ -14,6 +14,7 @@
 //! LSNs are assigned in [`Wal::append`] order. A caller that appends and updates its memory under one lock
 //! keeps both in the same order.
 
+mod end;
 mod error;
 mod files;
 mod format;
@@ -38,7 +39,7 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use tokio::sync::oneshot;
 
 use crate::metrics::WalMetrics;
-use files::{PersistEnd, SegmentFiles};
+use files::SegmentFiles;
 use format::FileHeader;
 use writer::{FileFactory, WriteQueue, WriteRequest, Writer};
 
@@ -238,13 +239,6 @@ impl Wal {
         let first_lsn = next_term(replay.headers(), files.max_recovered_lsn());
         let queue = Arc::new(WriteQueue::new(first_lsn));
 
-        if files.recovered_last_sequence() > replay.last_sequence() {
-            metrics.corruptions.inc();
-            tracing::error!(
-                dir = %config.dir.display(),
-                "newest WAL segment file is missing, its unflushed entries are lost"
-            );
-        }
         let last_sequence = replay.last_sequence().max(files.recovered_last_sequence());
         let sequence = last_sequence.unwrap_or(0) + 1;
 
@@ -342,7 +336,7 @@ impl Wal {
     /// Fails if a file cannot be deleted or the watermarks cannot be written.
     pub fn remove_flushed(&self) -> Result<usize> {
         let removed = self.files.remove_unpinned(&self.metrics)?;
-        self.files.persist_watermarks(PersistEnd::Periodically)?;
+        self.files.persist_watermarks()?;
         Ok(removed)
     }
 
@@ -381,8 +375,8 @@ impl Wal {
             WriterMode::Closed => return,
         }
 
-        if let Err(error) = self.files.persist_watermarks(PersistEnd::Now) {
-            tracing::warn!(%error, "failed to persist WAL end position");
+        if let Err(error) = self.files.persist_watermarks() {
+            tracing::warn!(%error, "failed to persist WAL watermarks");
         }
     }
 }

@@ -115,6 +115,8 @@ class Server(Scenario):
             server.wait_ready()
             response = request(f"{server.url}/api/v1/entries?query=%7Bapp%3D%22a%22%7D&since=24h&format=text")
             assert response.status == 200, response
+            labels = request(f"{server.url}/loki/api/v1/labels")
+            assert "may be missing" not in labels.text, labels
             assert self.push(server) and request(f"{server.url}/flush", "").status == 204, "the server cannot write"
 
         # An automatic repair must not hide a missing sync. It also runs, harmlessly, if the first flush was cut short.

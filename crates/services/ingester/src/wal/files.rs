@@ -1,34 +1,21 @@
 //! Tracks WAL segment files and deletes them once no tenant's unflushed records pin them.
-//!
-//! Watermarks are persisted together with the WAL's end position (see [`watermarks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::TenantId;
-use tokio::time::Instant;
 
 use super::Lsn;
+use super::end::WalEnd;
 use super::error::{Error, Operation, Result};
 use super::format::FILE_HEADER_LEN;
-use super::watermarks::{self, WalEnd, WalWatermark, Watermarks};
+use super::watermarks::{self, WalWatermark, Watermarks};
 use crate::metrics::WalMetrics;
 
-/// Minimum interval between writes of the watermark file that only update the WAL's end position.
-const END_PERSIST_INTERVAL: Duration = Duration::from_secs(10);
 /// The width of the sequence number in a file name.
 const SEQUENCE_DIGITS: usize = 20;
-
-/// When a change of only the WAL's end position is persisted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum PersistEnd {
-    /// At most once per [`END_PERSIST_INTERVAL`].
-    Periodically,
-    Now,
-}
 
 /// The segment files of one WAL directory.
 ///
@@ -51,9 +38,6 @@ struct State {
     watermarks: Watermarks,
     /// Whether a flush watermark has advanced since the last persist.
     watermarks_dirty: bool,
-    /// Whether the WAL's end position has advanced since the last persist.
-    end_dirty: bool,
-    persisted_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -68,9 +52,11 @@ struct FileState {
 }
 
 impl SegmentFiles {
-    /// Reads the watermarks in `dir`. Segment files are registered later with [`Self::add`].
+    /// Reads the watermarks and the end of the WAL in `dir`. Segment files are registered later with [`Self::add`].
     pub(crate) fn new(dir: &Path) -> Self {
-        let state = State { recovered: watermarks::read(dir), ..State::default() };
+        let mut recovered = watermarks::read(dir);
+        recovered.end = recovered.end.max(WalEnd::read(dir));
+        let state = State { recovered, ..State::default() };
         Self { dir: dir.to_owned(), state: Mutex::new(state), persist_lock: Mutex::default() }
     }
 
@@ -143,13 +129,6 @@ impl SegmentFiles {
         self.state.lock().recovered.flushed.values().map(|watermark| watermark.lsn).max().unwrap_or(0)
     }
 
-    /// Records how many bytes of the newest file are synced.
-    pub(crate) fn set_synced(&self, sequence: u64, synced: u64) {
-        let mut state = self.state.lock();
-        state.watermarks.end = Some(WalEnd { sequence, synced });
-        state.end_dirty = true;
-    }
-
     /// Returns the sequence number of the newest file that an earlier process recorded.
     pub(crate) fn recovered_last_sequence(&self) -> Option<u64> {
         self.state.lock().recovered.end.map(|end| end.sequence)
@@ -163,10 +142,10 @@ impl SegmentFiles {
         }
     }
 
-    /// Persists the flush watermarks and the end position if they changed. Performs blocking I/O.
-    pub(crate) fn persist_watermarks(&self, persist_end: PersistEnd) -> Result<()> {
+    /// Persists the flush watermarks if they changed. Performs blocking I/O.
+    pub(crate) fn persist_watermarks(&self) -> Result<()> {
         let _guard = self.persist_lock.lock();
-        let Some(watermarks) = self.state.lock().begin_persist(persist_end) else { return Ok(()) };
+        let Some(watermarks) = self.state.lock().begin_persist() else { return Ok(()) };
 
         let result = watermarks::write(&self.dir, &watermarks);
         if result.is_err() {
@@ -243,21 +222,12 @@ impl SegmentFiles {
 
 impl State {
     /// If a write of the watermark file is due, marks the state as persisted and returns the contents.
-    fn begin_persist(&mut self, persist_end: PersistEnd) -> Option<Watermarks> {
-        let is_end_due = match persist_end {
-            PersistEnd::Periodically => {
-                self.persisted_at.is_none_or(|at| at.elapsed() >= END_PERSIST_INTERVAL)
-            }
-            PersistEnd::Now => true,
-        };
-        let is_due = self.watermarks_dirty || (self.end_dirty && is_end_due);
-        if !is_due {
+    fn begin_persist(&mut self) -> Option<Watermarks> {
+        if !self.watermarks_dirty {
             return None;
         }
 
         self.watermarks_dirty = false;
-        self.end_dirty = false;
-        self.persisted_at = Some(Instant::now());
         self.evict_obsolete_watermarks();
         Some(self.watermarks_to_persist())
     }
@@ -360,12 +330,12 @@ mod tests {
         let files = files(dir.path(), 1..4);
         files.mark_flushed(&tenant("a"), watermark(3));
         files.mark_flushed(&tenant("b"), watermark(9));
-        files.persist_watermarks(PersistEnd::Periodically).unwrap();
+        files.persist_watermarks().unwrap();
         assert_eq!(watermarks::read(dir.path()).flushed.len(), 2);
         files.release(1);
         files.remove_unpinned(&test_metrics()).unwrap();
         files.mark_flushed(&tenant("b"), watermark(10));
-        files.persist_watermarks(PersistEnd::Periodically).unwrap();
+        files.persist_watermarks().unwrap();
         let flushed = watermarks::read(dir.path()).flushed;
         assert_eq!(flushed, [(tenant("b"), watermark(10))].into_iter().collect());
     }
@@ -380,7 +350,7 @@ mod tests {
                 scope.spawn(move || {
                     for lsn in 1..50 {
                         files.mark_flushed(&tenant(name), watermark(lsn));
-                        files.persist_watermarks(PersistEnd::Periodically).unwrap();
+                        files.persist_watermarks().unwrap();
                     }
                 });
             }

@@ -4,7 +4,7 @@
 //! corrupt data, so it can be discarded.
 //!
 //! To tell the two apart, the writer records how much of a file is synced: in the header of each record, and
-//! from time to time in a separate file. A *recovered* value is one that an earlier process stored in that file.
+//! after each sync in a [separate file](super::end). A *recovered* value is one that an earlier process stored in that file.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -53,6 +53,7 @@ pub struct Replay {
     pending_files: VecDeque<PendingFile>,
     current: Option<OpenFile>,
     last_lsn: Lsn,
+    has_lost_records: bool,
 }
 
 /// A file that has not been opened yet.
@@ -91,6 +92,7 @@ impl Replay {
             pending_files: VecDeque::new(),
             current: None,
             last_lsn: 0,
+            has_lost_records: false,
         }
     }
 
@@ -111,6 +113,14 @@ impl Replay {
             files.add(sequence, len, header.as_ref().map_or(0, |header| header.first_lsn));
             replay.headers.push(header);
             replay.pending_files.push_back(PendingFile { sequence, len });
+        }
+
+        if files.recovered_last_sequence() > replay.last_sequence() {
+            replay.count_loss();
+            tracing::error!(
+                dir = %files.dir().display(),
+                "newest WAL segment file is missing, its unflushed entries are lost"
+            );
         }
         Ok(replay)
     }
@@ -137,6 +147,17 @@ impl Replay {
 
     pub(super) fn last_sequence(&self) -> Option<u64> {
         self.pending_files.back().map(|file| file.sequence)
+    }
+
+    /// Returns `true` if the newest segment file is missing, or if the part that has been read so far is corrupt. A torn tail
+    /// is no loss.
+    pub fn has_lost_records(&self) -> bool {
+        self.has_lost_records
+    }
+
+    fn count_loss(&mut self) {
+        self.has_lost_records = true;
+        self.metrics.corruptions.inc();
     }
 
     /// Returns the next record, or `None` at the end. Performs blocking I/O.
@@ -263,7 +284,7 @@ impl Replay {
     /// Fails or skips to the next valid record, depending on the [`CorruptAction`].
     fn handle_corruption(&mut self, file: &mut OpenFile, reason: Corruption) -> Result<()> {
         let path = self.files.path(file.sequence);
-        self.metrics.corruptions.inc();
+        self.count_loss();
         if self.action == CorruptAction::Refuse {
             return Err(Error::Corrupt { path, offset: file.offset, reason });
         }

@@ -196,6 +196,63 @@ fn detects_truncation_below_synced_length() {
     }
 }
 
+/// Appends two records, and returns a copy of the directory as `kill -9` would leave it.
+fn killed_after_two_records() -> tempfile::TempDir {
+    let [live, killed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (wal, _) = Wal::open(&config(live.path()), &metrics()).unwrap();
+    for line in ["one", "two"] {
+        run(append(&wal, "t", 5, &sample("t", line))).unwrap();
+    }
+    for entry in std::fs::read_dir(live.path()).unwrap().map(|entry| entry.unwrap()) {
+        std::fs::copy(entry.path(), killed.path().join(entry.file_name())).unwrap();
+    }
+    wal.close();
+    killed
+}
+
+/// Replays the WAL and closes it, as a start does. Returns whether records are lost.
+fn has_lost_records(config: &WalConfig) -> Result<bool> {
+    let (wal, mut replay) = Wal::open(config, &metrics())?;
+    let records: Result<Vec<_>> = std::iter::from_fn(|| replay.read_next().transpose()).collect();
+    wal.close();
+    records.map(|_| replay.has_lost_records())
+}
+
+#[test]
+fn detects_cut_right_after_acknowledgment_at_every_start() {
+    let offsets = record_offsets(&std::fs::read(first_file(killed_after_two_records().path())).unwrap());
+    for len in [0, offsets[0], offsets[1], offsets[1] + 5, offsets[2] - 1] {
+        let dir = killed_after_two_records();
+        let file = std::fs::File::options().write(true).open(first_file(dir.path())).unwrap();
+        file.set_len(len as u64).unwrap();
+
+        for _ in 0..2 {
+            let error = has_lost_records(&config(dir.path())).unwrap_err();
+            assert!(matches!(error, Error::Corrupt { .. }), "cut to {len}");
+        }
+        let skip = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
+        assert!(has_lost_records(&skip).unwrap(), "cut to {len}");
+    }
+}
+
+/// A power failure can leave any part of the unsynced record, and of the unsynced end.
+#[test]
+fn torn_tail_and_torn_end_are_no_loss() {
+    let end = std::fs::read(killed_after_two_records().path().join("synced")).unwrap();
+    let mut flipped = end.clone();
+    flipped[10] ^= 1;
+    for end in [&end[..], &end[..12], &flipped, &[0; 20], &[]] {
+        let dir = killed_after_two_records();
+        let mut bytes = std::fs::read(first_file(dir.path())).unwrap();
+        bytes.extend_from_within(FILE_HEADER_LEN..FILE_HEADER_LEN + 40);
+        std::fs::write(first_file(dir.path()), bytes).unwrap();
+        std::fs::write(dir.path().join("synced"), end).unwrap();
+
+        assert!(!has_lost_records(&config(dir.path())).unwrap());
+        assert_eq!(read(&config(dir.path())).unwrap(), ["one", "two"]);
+    }
+}
+
 #[test]
 fn treats_unsynced_corruption_as_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
@@ -203,8 +260,8 @@ fn treats_unsynced_corruption_as_torn_tail() {
     // 0, so no record shows that the damaged bytes were ever durable.
     let config = WalConfig { fsync: false, ..config(dir.path()) };
     write(&config, &["one", "two", "three"]);
-    // A clean close records the synced length in the file `covered`. Remove it to simulate a crash.
-    std::fs::remove_file(dir.path().join("covered")).unwrap();
+    // A clean close records the synced length in the file `synced`. Remove it to simulate a crash.
+    std::fs::remove_file(dir.path().join("synced")).unwrap();
     let path = first_file(dir.path());
     let mut bytes = std::fs::read(&path).unwrap();
     // A byte in the payload of the second record, whose header has 32 bytes.

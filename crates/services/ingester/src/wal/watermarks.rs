@@ -6,9 +6,6 @@
 //! of other replicas' flushes from the lists of push IDs in their blocks, and compaction drops those lists.
 //! Without watermarks it would flush those records again.
 //!
-//! The file also records the synced length of the newest segment file, so that later truncation is not
-//! mistaken for a torn tail.
-//!
 //! The table is the source of truth. If it is older than a watermark's version, it has lost commits, and
 //! their records are replayed. If the file is missing or corrupt, replay merely includes extra records.
 
@@ -18,6 +15,7 @@ use rustc_hash::FxHashMap;
 use skald_model::TenantId;
 
 use super::Lsn;
+use super::end::WalEnd;
 use super::error::{Error, Operation, Result};
 
 const FILE_NAME: &str = "covered";
@@ -35,16 +33,8 @@ pub struct WalWatermark {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Watermarks {
     pub(crate) flushed: FxHashMap<TenantId, WalWatermark>,
+    /// Only earlier releases wrote it to this file.
     pub(crate) end: Option<WalEnd>,
-}
-
-/// The durable end position of the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WalEnd {
-    /// Sequence number of the newest segment file.
-    pub(crate) sequence: u64,
-    /// Synced length of that file in bytes.
-    pub(crate) synced: u64,
 }
 
 /// Key of the line that stores the [`WalEnd`]. Not a valid tenant ID.
@@ -85,14 +75,11 @@ fn path(dir: &Path) -> PathBuf {
     dir.join(FILE_NAME)
 }
 
-/// Encodes one line per tenant and one for the end position, followed by a line with their CRC-32.
+/// Encodes one line per tenant, followed by a line with their CRC-32.
 fn encode(watermarks: &Watermarks) -> String {
     let mut lines = Vec::new();
     for (tenant, WalWatermark { lsn, version }) in &watermarks.flushed {
         lines.push(format!("{tenant} {lsn} {version}\n"));
-    }
-    if let Some(WalEnd { sequence, synced }) = watermarks.end {
-        lines.push(format!("{END_KEY} {sequence} {synced}\n"));
     }
     lines.sort_unstable();
 
@@ -127,12 +114,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_end_that_an_earlier_release_wrote() {
+        let line = "/end 4 1000\n";
+        let contents = format!("{line}crc32 {:08x}\n", crc32fast::hash(line.as_bytes()));
+        assert_eq!(decode(&contents).unwrap().end, Some(WalEnd { sequence: 4, synced: 1000 }));
+    }
+
+    #[test]
     fn ignores_corrupt_file() {
         let flushed = [("a", 7), ("b-2", u64::MAX)]
             .map(|(t, lsn)| (TenantId::new(t).unwrap(), WalWatermark { lsn, version: 3 }))
             .into_iter()
             .collect();
-        let watermarks = Watermarks { flushed, end: Some(WalEnd { sequence: 4, synced: 1000 }) };
+        let watermarks = Watermarks { flushed, end: None };
         let contents = encode(&watermarks);
         assert_eq!(decode(&contents), Some(watermarks));
         assert_eq!(decode(&encode(&Watermarks::default())), Some(Watermarks::default()));

@@ -13,6 +13,7 @@ use skald_runtime::LogThrottle;
 use skald_runtime::memory::Reservation;
 use tokio::sync::oneshot;
 
+use super::end::{EndFile, WalEnd};
 use super::error::{Error, Operation, Result};
 use super::files::SegmentFiles;
 use super::format::{FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RecordHeader, VERSION};
@@ -172,6 +173,7 @@ pub(super) struct Writer {
     segment_bytes: u64,
     fsync: bool,
     file: Box<dyn WalFile>,
+    end_file: EndFile,
     sequence: u64,
     len: u64,
     /// Durable length of the current file in bytes; 0 without fsync.
@@ -189,6 +191,7 @@ impl Writer {
         queue: &Arc<WriteQueue>,
     ) -> Result<Self> {
         let first_lsn = queue.state.lock().next_lsn;
+        let end_file = EndFile::open(files.dir())?;
         let file = create_file(&file_factory, files, FileHeader { version: VERSION, sequence, first_lsn })?;
 
         Ok(Self {
@@ -199,6 +202,7 @@ impl Writer {
             segment_bytes: config.segment_bytes,
             fsync: config.fsync,
             file,
+            end_file,
             sequence,
             len: FILE_HEADER_LEN as u64,
             synced: 0,
@@ -250,9 +254,11 @@ impl Writer {
 
     /// Syncs and releases the last file. The queue must be closed and empty.
     pub(super) fn finish(&mut self) {
-        match self.file.sync() {
-            Ok(()) => self.files.set_synced(self.sequence, self.len),
-            Err(e) => tracing::warn!(error = %e, "failed to sync WAL on close"),
+        if let Err(error) = self.sync_file() {
+            tracing::warn!(%error, "failed to sync WAL on close");
+        }
+        if let Err(error) = self.end_file.sync() {
+            tracing::warn!(%error, "failed to persist WAL end position");
         }
         self.files.release(self.sequence);
     }
@@ -348,13 +354,18 @@ impl Writer {
             self.sync_file()?;
             timer.observe_duration();
             self.synced = self.len;
-            self.files.set_synced(self.sequence, self.synced);
         }
         Ok(())
     }
 
+    /// Syncs the current file, and then records its end.
     fn sync_file(&mut self) -> Result<()> {
-        self.file.sync().map_err(|e| Error::io(Operation::Sync, &self.files.path(self.sequence), e))
+        self.file.sync().map_err(|e| Error::io(Operation::Sync, &self.files.path(self.sequence), e))?;
+        // A sync that follows a failed one can succeed although the kernel has dropped the pages.
+        if !self.is_file_empty() && self.queue.failure().is_none() {
+            self.end_file.write(WalEnd { sequence: self.sequence, synced: self.len });
+        }
+        Ok(())
     }
 
     /// Starts a new segment file. Syncs the old one even without `fsync`, so that only the last file can have
