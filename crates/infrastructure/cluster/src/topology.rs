@@ -56,6 +56,8 @@ pub struct View {
     absent: Vec<AbsentIngester>,
     /// See [`View::loss_warnings`].
     lost_periods: Vec<TimeRange>,
+    /// See [`View::with_duplicate`].
+    has_duplicate: bool,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
     pub(crate) peer_distributors: Vec<DistributorClient>,
@@ -95,6 +97,7 @@ impl View {
             ingesters,
             absent: Vec::new(),
             lost_periods: Vec::new(),
+            has_duplicate: false,
             queriers,
             frontends: Vec::new(),
             peer_distributors: Vec::new(),
@@ -129,10 +132,18 @@ impl View {
         self
     }
 
-    /// Sets the periods whose entries may have been lost with a write-ahead log. A start of 0 is unknown.
+    /// Sets the periods whose entries may have been lost with a write-ahead log or a commit. A start of 0 is unknown.
     #[must_use]
     pub fn with_lost_periods(mut self, periods: Vec<TimeRange>) -> Self {
         self.lost_periods = TimeRange::merge(periods);
+        self
+    }
+
+    /// Sets whether a second standalone process writes to the store. Queries cannot reach its unflushed entries, which can have
+    /// any timestamp.
+    #[must_use]
+    pub fn with_duplicate(mut self, has_duplicate: bool) -> Self {
+        self.has_duplicate = has_duplicate;
         self
     }
 
@@ -141,10 +152,15 @@ impl View {
         &self.lost_periods
     }
 
-    /// Returns a warning for each lost period that overlaps `range`. An entry can be ahead of its push by the tenant's
-    /// `creation_grace_period`, which extends the periods. A warning has no comma, so that an HTTP header can list several.
+    /// Returns a warning for a [duplicate](Self::with_duplicate), and then one for each lost period that overlaps `range`. An entry
+    /// can be ahead of its push by the tenant's `creation_grace_period`, which extends the periods. A warning has
+    /// no comma, so that an HTTP header can list several.
     pub fn loss_warnings(&self, range: TimeRange, creation_grace_period: Duration) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.has_duplicate {
+            warnings
+                .push("entries may be missing because a second server writes to the same store".to_owned());
+        }
         for period in &self.lost_periods {
             let end = period.end.plus(creation_grace_period);
             if !range.overlaps(period.start, end) {
@@ -156,7 +172,7 @@ impl View {
                 start => format!("between {} and {end}", rfc3339::format_seconds(start)),
             };
             warnings.push(format!(
-                "entries {times} may be missing because write-ahead logs of ingesters were lost"
+                "entries {times} may be missing because write-ahead logs or table commits were lost"
             ));
         }
         warnings
@@ -301,6 +317,7 @@ impl View {
         Self {
             absent: self.absent.iter().filter(|ingester| !names.contains(&ingester.name)).cloned().collect(),
             lost_periods: self.lost_periods.clone(),
+            has_duplicate: self.has_duplicate,
             quorums: self.quorums.clone(),
             health: self.health.clone(),
             is_complete: self.is_complete,

@@ -9,9 +9,11 @@
 //!
 //! An ingester's heartbeat says which of its entries may be unflushed. If it stops with such entries, it leaves the same
 //! text as a *note* in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus tell what was
-//! lost. A standalone one records that as a [lost period](crate::registry).
+//! lost. A standalone one records that as a [lost period](crate::registry). A cluster reads what standalone processes have
+//! left through [`StandaloneWals`].
 
 mod heartbeat;
+mod standalone;
 #[cfg(test)]
 mod tests;
 
@@ -23,10 +25,10 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, Result};
 use serde::{Deserialize, Serialize};
-use skald_model::time::SECOND;
 use skald_model::{TimeRange, Timestamp};
 
 pub use self::heartbeat::{Heartbeat, Unflushed};
+pub use self::standalone::StandaloneWals;
 use crate::announcements::announce;
 use crate::layout::Content;
 use crate::registry::Registry;
@@ -82,7 +84,7 @@ impl LostWal {
     ///
     /// The time of the last heartbeat is no bound, because a process accepts pushes while the store is down.
     pub fn period(&self, noticed_at: Timestamp) -> TimeRange {
-        TimeRange::new(self.unflushed.floor.unwrap_or(0), noticed_at.saturating_add(SECOND))
+        self.unflushed.period(noticed_at)
     }
 }
 
@@ -161,14 +163,16 @@ impl Presence {
         self.read_other_wals(&self.list_notes().await?).await
     }
 
-    /// Deletes the notes of this WAL. Call it once the heartbeat is written, which then stands for their entries.
+    /// Deletes the notes of this WAL. Call it once the heartbeat is written, which then stands for their entries. In a
+    /// cluster, only a registration can stand for those of a standalone process; see [`StandaloneWals::adopt`].
     ///
     /// # Errors
     /// Fails if the store fails.
     pub async fn discard_own_notes(&self) -> Result<()> {
+        let is_standalone = self.process.identity == STANDALONE_IDENTITY;
         for note in self.list_notes().await? {
-            // A predecessor had another identity if it was standalone and this process is not.
-            if parse_process(&note.location).is_some_and(|process| self.is_on_this_wal(&process)) {
+            let Some(process) = parse_process(&note.location) else { continue };
+            if self.is_on_this_wal(&process) && (is_standalone || process.identity != STANDALONE_IDENTITY) {
                 delete_if_exists(&self.store, &note.location).await?;
             }
         }
@@ -196,8 +200,7 @@ impl Presence {
     /// # Errors
     /// Fails if the store fails.
     pub async fn record_loss(&self, period: TimeRange) -> Result<()> {
-        Registry::new(self.store.clone()).record_period(period).await?;
-        announce(&self.store).await
+        Registry::new(self.store.clone()).announce_loss(period).await
     }
 
     async fn read_other_wals(&self, objects: &[ObjectMeta]) -> Result<Vec<LostWal>> {

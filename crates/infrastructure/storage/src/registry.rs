@@ -4,8 +4,8 @@
 //! An ingester registers before it acknowledges a push, and deregisters only after it has flushed everything.
 //! Queries can therefore detect a missing ingester even after it has left the ring.
 //!
-//! A *lost period* holds the timestamps of the entries that may have been lost with a write-ahead log (WAL). It is an empty
-//! object in the same directory, `<start>_<end>.lost` in Unix seconds, so that it costs no request of its own.
+//! A *lost period* holds the timestamps of the entries that may have been lost with a write-ahead log (WAL), or with a commit.
+//! It is an empty object in the same directory, `<start>_<end>.lost` in Unix seconds, so that it costs no request of its own.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -69,6 +69,11 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// Returns the timestamps of the entries that may be lost with its WAL, if that was last written before `now`.
+    pub fn lost_period(&self, now: Timestamp) -> TimeRange {
+        TimeRange::new(self.floor.unwrap_or(0), now.saturating_add(SECOND))
+    }
+
     /// Returns a placeholder that stands for the entries of this incarnation after its WAL was lost.
     ///
     /// The restarted ingester answers queries without those entries. It therefore registers this placeholder,
@@ -156,7 +161,7 @@ impl Registry {
     /// # Errors
     /// Fails if the object store fails.
     pub async fn record_loss(&self, registration: &Registration, now: Timestamp) -> Result<()> {
-        self.record_period(TimeRange::new(registration.floor.unwrap_or(0), now.saturating_add(SECOND))).await
+        self.record_period(registration.lost_period(now)).await
     }
 
     /// Adds the lost periods of this registry to `target`.
@@ -170,7 +175,13 @@ impl Registry {
         Ok(())
     }
 
-    pub(crate) async fn record_period(&self, period: TimeRange) -> Result<()> {
+    /// Records a lost period, and announces it.
+    pub(crate) async fn announce_loss(&self, period: TimeRange) -> Result<()> {
+        self.record_period(period).await?;
+        self.announce().await
+    }
+
+    async fn record_period(&self, period: TimeRange) -> Result<()> {
         self.store.put(&lost_path(period), "".into()).await?;
 
         let mut oldest = self.list_all().await?.lost_periods;

@@ -345,7 +345,7 @@ impl Node {
 
         let presence = presence::start(config, context, ingester);
         // Let the roles of this process call each other.
-        context.publish(roles.handles.services.clone(), presence.suspected_losses).await?;
+        context.publish(roles.handles.services.clone(), ingester.cloned(), presence.suspected_losses).await?;
         presence.first_write.wait().await;
         safeguards::start(config, context);
         notices::watch(context, roles, presence.process, presence_interval(&config.common.storage))?;

@@ -348,7 +348,7 @@ fn ingester_with_wiped_disk_does_not_count_as_replica() {
 /// Both replicas of a push lose their disks. `a` returns, and `b` is forgotten.
 #[test]
 fn answers_with_a_warning_once_the_wals_are_known_to_be_lost() {
-    const WARNING: &str = "may be missing because write-ahead logs of ingesters were lost";
+    const WARNING: &str = "may be missing because write-ahead logs or table commits were lost";
     let cluster = Cluster::new();
     let gateway = cluster.start("gateway", "distributor,query-frontend,querier", cluster.seed_port);
     let [a, b] = ["a", "b"].map(|name| cluster.start(name, "ingester", 0));

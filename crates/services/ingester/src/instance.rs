@@ -7,6 +7,8 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
+use skald_storage::registry::Registration;
+
 use crate::lineage::Lineage;
 use crate::wal::{Error, Operation, has_files};
 
@@ -36,6 +38,11 @@ impl Instance {
     pub fn is_running(dir: &Path) -> bool {
         File::open(dir.join(FILE_NAME))
             .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// Returns `true` if `registration` stands for the WAL of this instance.
+    pub fn holds_wal(&self, registration: &Registration) -> bool {
+        registration.name == self.id && self.lineage.descends_from(&registration.incarnation)
     }
 
     /// Unlocks the WAL directory. The WAL must already be closed.

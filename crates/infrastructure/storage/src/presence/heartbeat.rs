@@ -6,11 +6,13 @@ use std::time::Duration;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, Result};
 use parking_lot::Mutex;
-use skald_model::Timestamp;
+use skald_model::time::SECOND;
+use skald_model::{TimeRange, Timestamp};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{DIRECTORY, Process, SUFFIX, UNFLUSHED_DIRECTORY};
+use crate::announcements::announce;
 use crate::store::delete_if_exists;
 
 /// Which entries of an ingester may be unflushed. It is the content of a heartbeat or a note, with a line for each field.
@@ -40,6 +42,10 @@ impl Unflushed {
     pub(super) fn parse(text: &str) -> Self {
         let field = |index| text.lines().nth(index)?.parse().ok();
         Self { since: field(0), floor: field(1) }
+    }
+
+    pub(super) fn period(self, noticed_at: Timestamp) -> TimeRange {
+        TimeRange::new(self.floor.unwrap_or(0), noticed_at.saturating_add(SECOND))
     }
 
     fn encode(self) -> String {
@@ -92,11 +98,11 @@ impl Heartbeat {
         Ok(())
     }
 
-    /// Waits for a write that is under way, and deletes the heartbeat. Leaves a note if the entries that were received from
-    /// the Unix second `unflushed_since` on are unflushed.
+    /// Waits for a write that is under way, deletes the heartbeat, and announces that. Leaves a note if the entries that were
+    /// received from the Unix second `unflushed_since` on are unflushed.
     ///
     /// # Errors
-    /// Fails if the store fails, which leaves the heartbeat behind.
+    /// Fails if the store fails, which may leave the heartbeat behind.
     pub async fn withdraw(&self, unflushed_since: Option<i64>) -> Result<()> {
         let _guard = self.write_lock.acquire().await;
         self.write_lock.close();
@@ -105,6 +111,7 @@ impl Heartbeat {
             let note = Unflushed { since: unflushed_since, ..*self.unflushed.lock() };
             self.store.put(&self.note_path, note.encode().into()).await?;
         }
-        delete_if_exists(&self.store, &self.path).await
+        delete_if_exists(&self.store, &self.path).await?;
+        announce(&self.store).await
     }
 }

@@ -1,6 +1,7 @@
 use futures::FutureExt as _;
 use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
+use skald_model::time::SECOND;
 
 use super::*;
 
@@ -87,4 +88,29 @@ async fn detects_running_clone_but_not_restart() {
     assert_eq!(clone.poll().await.unwrap(), ["a"]);
     clone.heartbeat().withdraw(None).await.unwrap();
     assert!(original.poll().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn cluster_misses_a_standalone_wal_until_an_ingester_adopts_it() {
+    let store = Arc::new(InMemory::new());
+    for (incarnation, second) in [("killed", 1), ("stopped", 2)] {
+        let earlier = start(&store, incarnation, &[]);
+        earlier.heartbeat().set_floor(Some(second * SECOND));
+        earlier.heartbeat().write().await.unwrap();
+        if incarnation == "stopped" {
+            earlier.heartbeat().withdraw(Some(second)).await.unwrap();
+        }
+    }
+    let [killed, stopped] = [1, 2].map(|second| TimeRange::new(second * SECOND, 10 * SECOND));
+    let recorded = async || Registry::new(store.clone()).list_all().await.unwrap().lost_periods;
+
+    let unregistered = Presence::new(store.clone(), "ingester-a", "new", vec!["stopped".into()]);
+    unregistered.discard_own_notes().await.unwrap();
+    let wals = StandaloneWals::new(store.clone(), 9 * SECOND);
+    assert_eq!(wals.periods().await.unwrap(), [killed, stopped]);
+
+    wals.adopt(&["killed"], false).await.unwrap();
+    assert_eq!((wals.periods().await.unwrap(), recorded().await), (vec![stopped], vec![]));
+    wals.adopt(&["stopped"], true).await.unwrap();
+    assert_eq!((wals.periods().await.unwrap(), recorded().await), (vec![], vec![stopped]));
 }

@@ -6,7 +6,7 @@
 //! The steps of a check are boxed, because their nested futures would otherwise be very large.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use skald_model::{Labels, StreamId, TenantId, Timestamp};
 
 use super::catalog::Catalog;
 use super::delete_lists::{DeleteListCodec, list_paths};
-use super::entry::{BlockEntry, BlockOrigin};
+use super::entry::{BlockEntry, BlockOrigin, write_name};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::orphans::OpenedBlock;
@@ -102,6 +102,14 @@ impl CheckReport {
         let files = self.corrupt.len() + self.recoverable.len() + self.unreadable.len();
         let delete_lists = if self.delete_list.is_some() { 1 } else { 0 };
         files + self.log.errors.len() + delete_lists
+    }
+
+    /// Returns `true` if the recoverable blocks stem from fewer commits than were lost. The blocks of the other commits may be
+    /// gone too.
+    pub(super) fn may_lack_blocks(&self) -> bool {
+        let writes: BTreeSet<_> =
+            self.recoverable.iter().filter_map(|block| write_name(&block.path)).collect();
+        (writes.len() as i64) < self.log.lost_commits
     }
 
     fn intact_blocks(&self) -> Vec<Arc<BlockEntry>> {

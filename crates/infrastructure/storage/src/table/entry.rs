@@ -102,6 +102,15 @@ impl BlockOrigin {
     }
 }
 
+/// Returns the part of a [generated name](BlockOrigin::from_path) between `<received>` and `<hash>`. All blocks of one flush
+/// or rewrite share it.
+pub(super) fn write_name(path: &str) -> Option<Vec<&str>> {
+    let name = path.rsplit('/').next()?.strip_suffix(".parquet")?;
+    let mut parts: Vec<&str> = name.split('-').skip(1).collect();
+    parts.truncate(parts.iter().rposition(|part| is_name_hash(part))?);
+    Some(parts)
+}
+
 fn is_name_hash(part: &str) -> bool {
     part.len() == NAME_HASH_DIGITS && u64::from_str_radix(part, 16).is_ok()
 }

@@ -151,6 +151,11 @@ impl Catalog {
         let table = self.table(tenant);
         let log = &report.log;
         if log.is_broken {
+            // This comes first, because the reset erases the evidence.
+            if report.may_lack_blocks() {
+                table.record_lost_period().await?;
+            }
+
             // The log cannot be replayed, so the repaired state is published as a new starting point.
             let replaced = report.corrupt.iter().filter(|corrupt| corrupt.remedy == Remedy::Replace);
             let changes = Changes {
@@ -211,15 +216,16 @@ impl Catalog {
             %tenant,
             faults = report.log.errors.join("; "),
             recovered_blocks = report.recoverable.len(),
-            "repaired corrupt Delta log from the existing blocks; `skald table check` cannot detect blocks \
-             that were lost together with their commits, restore those from a backup"
+            may_lack_blocks = report.may_lack_blocks(),
+            "repaired corrupt Delta log from the existing blocks; if blocks were lost together with their commits, \
+             restore those from a backup"
         );
         Ok(())
     }
 
     /// Checks that the table has reached `version`, which the caller observed earlier, and reports lost
     /// commits if it has not. A standalone process then recovers the blocks of those commits if they still
-    /// exist. Otherwise the loss is recorded as a fork, which prevents backups from being overwritten.
+    /// exist. Otherwise the loss is recorded as a lost period, and as a fork, which prevents backups from being overwritten.
     ///
     /// # Errors
     /// Fails if the table cannot be read.
@@ -245,6 +251,7 @@ impl Catalog {
             self.table(tenant).advance_head(&snapshot, version).await;
             self.snapshot(tenant).await?;
         } else if snapshot.version != NO_VERSION {
+            self.table(tenant).record_lost_period().await?;
             let intact_versions = snapshot.version + 1;
             let loss = DataLossCommit { paths: Vec::new(), fork_id: new_fork_id(), intact_versions };
             self.table(tenant).commit(&loss).await?;

@@ -209,8 +209,9 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
         Fault::EntriesLost => new(
             "Acknowledged entries may be lost".to_owned(),
             "Queries and rules that read the period may miss entries, and warn of that.",
-            "Send the entries again, or start an ingester with the lost write-ahead log. Keep the data directory on a persistent \
-             volume. This finding ends after a day, or when you delete the period from `_skald/ingesters` in the store.",
+            "Send the entries again, start an ingester with the lost write-ahead log, or restore lost blocks from a backup. Keep \
+             the data directory on a persistent volume. This finding ends after a day, or when you delete the record of the loss from \
+             the store, usually from `_skald/ingesters`.",
         ),
         Fault::FileInvalid => new(
             format!("A changed file cannot be loaded by {members}"),

@@ -53,6 +53,7 @@ use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
 use skald_server_config::Config;
 use skald_server_config::target::Targets;
 use skald_storage::announcements::Listener;
+use skald_storage::presence::StandaloneWals;
 use skald_storage::registry::Registration;
 use skald_storage::store::MeteredStore;
 use store_monitor::StoreMonitor;
@@ -88,6 +89,7 @@ pub(super) enum Departure {
 pub(super) struct Cluster {
     membership: Arc<Membership>,
     registry_watcher: Arc<RegistryWatcher>,
+    standalone_wals: Arc<StandaloneWals>,
     prober: Prober,
     connector: Connector,
     store_monitor: StoreMonitor,
@@ -148,12 +150,16 @@ impl Cluster {
 
         let replication_factor = config.common.replication_factor;
         let write_quorum = Quorums::new(replication_factor).write_quorum();
+        let standalone_wals = Arc::new(StandaloneWals::new(store.store.clone(), clock.now()));
         let ingester_registry = skald_storage::registry::Registry::new(store.store);
+        let registry_watcher = RegistryWatcher::new(ingester_registry, membership.members())
+            .with_standalone_wals(standalone_wals.clone());
         let topology = Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete());
         let view_metrics = ViewMetrics::register(metrics_registry, &topology)?;
         let connector = connector(config, network, id);
         let cluster = Arc::new(Self {
-            registry_watcher: Arc::new(RegistryWatcher::new(ingester_registry, membership.members())),
+            registry_watcher: Arc::new(registry_watcher),
+            standalone_wals,
             prober: Prober::new(membership.clone(), topology.clone(), connector.clone()),
             connector: connector.clone(),
             store_monitor: StoreMonitor::new(stored_identity, store.metrics),
@@ -353,6 +359,10 @@ impl Cluster {
             floor: None,
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
+        // The registration now stands for what this WAL has accepted as a standalone process.
+        let predecessors: Vec<_> = lineage.predecessors().collect();
+        retry_forever(|| self.standalone_wals.adopt(&predecessors, ingester.has_lost_records())).await;
+        retry_forever(|| self.registry_watcher.poll()).await;
         if lost.is_some() {
             // This ingester refuses the calls of other members until they have listed the new registration.
             tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;

@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt as _};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skald_cluster::{Role, Topology, View};
-use skald_ingester::Instance;
+use skald_ingester::{Ingester, Instance};
 use skald_model::TenantLimits;
 use skald_removal::{ClockGuard, DELETE_LIST_CODEC, DeleteLists};
 use skald_rpc::grpc::Services;
@@ -191,10 +191,15 @@ impl NodeContext {
     }
 
     /// Adds the local services to the cluster view, so that local roles can call them directly.
-    pub(super) async fn publish(&self, services: Services, suspected_losses: SuspectedLosses) -> Result<()> {
+    pub(super) async fn publish(
+        &self,
+        services: Services,
+        ingester: Option<Arc<Ingester>>,
+        suspected_losses: SuspectedLosses,
+    ) -> Result<()> {
         match &self.cluster {
             Some(cluster) => cluster.set_local(services),
-            None => standalone::publish(self, services, suspected_losses).await?,
+            None => standalone::publish(self, services, ingester, suspected_losses).await?,
         }
         Ok(())
     }

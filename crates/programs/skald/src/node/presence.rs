@@ -33,12 +33,19 @@ const WRITE_BACKOFF: Backoff = Backoff { min: Duration::from_millis(100), max: D
 /// Timeout for deleting this process's heartbeat at shutdown.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The *suspected* lost periods of a standalone process: those that the registry does not have yet, because a silent process
-/// may still prove to be running, or because the store refuses writes.
-///
+/// What the answers of a standalone process may lack, beyond what the registry says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Suspicion {
+    /// The *suspected* lost periods: those that the registry does not have yet, because a silent process may still prove to be
+    /// running, or because the store refuses writes.
+    pub(super) periods: Vec<TimeRange>,
+    /// Whether a duplicate is running.
+    pub(super) has_duplicate: bool,
+}
+
 /// Each message replaces the last. A period that is confirmed is in the registry before a message omits it. The channel is
 /// closed if there is nothing to suspect.
-pub(super) type SuspectedLosses = mpsc::Receiver<Vec<TimeRange>>;
+pub(super) type SuspectedLosses = mpsc::Receiver<Suspicion>;
 
 /// The result of [`start`]. The requests to the store that its fields wait for are already under way.
 pub(super) struct Started {

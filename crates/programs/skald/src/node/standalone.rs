@@ -13,15 +13,16 @@ use skald_api::cluster::{MemberStatus, Members};
 use skald_cluster::ring::RingMember;
 use skald_cluster::topology::Member;
 use skald_cluster::{Role, State, Topology, View};
-use skald_model::{Error, Kind, Result, TimeRange};
+use skald_ingester::Ingester;
+use skald_model::{Error, Kind, Result};
 use skald_rpc::grpc::Services;
 use skald_runtime::Clock;
 use skald_storage::registry::Registry;
 use tokio::sync::watch;
 
-use super::cluster::registry_watcher::RegistryWatcher;
+use super::cluster::registry_watcher::{RegisteredIngesters, RegistryWatcher};
 use super::context::NodeContext;
-use super::presence::SuspectedLosses;
+use super::presence::{SuspectedLosses, Suspicion};
 
 /// The member name of a standalone process.
 pub(super) const MEMBER_NAME: &str = "local";
@@ -29,17 +30,27 @@ const LIST_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Publishes the view of the local `services`, and again whenever the lost periods change. Even the first view has all of
 /// them, including the suspected ones.
+///
+/// The entries of the ingesters that a cluster has left registered are missing too, unless `ingester` has the WAL. Those
+/// ingesters may return, so their periods are never recorded.
 pub(super) async fn publish(
     context: &NodeContext,
     services: Services,
+    ingester: Option<Arc<Ingester>>,
     mut suspicions: SuspectedLosses,
 ) -> anyhow::Result<()> {
     let topology = context.topology.clone();
     let ingester_name = context.ingester_name.clone();
     let roles = context.targets.roles();
-    let publish_view = move |recorded: &[TimeRange], suspected: &[TimeRange]| {
-        let lost_periods = [recorded, suspected].concat();
-        topology.publish(view(&services, ingester_name.as_deref(), &roles).with_lost_periods(lost_periods));
+    let started_at = context.clock.now();
+    let publish_view = move |listed: &RegisteredIngesters, suspected: &Suspicion| {
+        let mut lost_periods = [&listed.lost_periods[..], &suspected.periods].concat();
+        if let Some(ingester) = &ingester {
+            let missing = listed.iter().filter(|registration| !ingester.instance().holds_wal(registration));
+            lost_periods.extend(missing.map(|registration| registration.lost_period(started_at)));
+        }
+        let view = view(&services, ingester_name.as_deref(), &roles);
+        topology.publish(view.with_lost_periods(lost_periods).with_duplicate(suspected.has_duplicate));
     };
 
     let (_, no_gossip) = watch::channel(Arc::default());
@@ -48,7 +59,7 @@ pub(super) async fn publish(
     watcher.poll().await.context("failed to list the lost periods")?;
     let mut listed = watcher.subscribe();
     let mut suspected = suspicions.recv().await.unwrap_or_default();
-    publish_view(&listed.borrow().lost_periods, &suspected);
+    publish_view(&listed.borrow(), &suspected);
 
     let polling = watcher.clone();
     context.tasks.spawn("registry-watcher", move |token| polling.run(listener, token));
@@ -57,16 +68,18 @@ pub(super) async fn publish(
             tokio::select! {
                 // `watcher` keeps the channel open.
                 _ = listed.changed() => {}
-                Some(periods) = suspicions.recv() => {
+                Some(next) = suspicions.recv() => {
                     // Queries keep warning of a suspected period until the listing has it, if it was confirmed.
-                    publish_view(&listed.borrow().lost_periods, &[&suspected[..], &periods].concat());
+                    suspected.periods.extend(&next.periods);
+                    suspected.has_duplicate |= next.has_duplicate;
+                    publish_view(&listed.borrow(), &suspected);
                     while watcher.poll().await.is_err() {
                         tokio::time::sleep(LIST_RETRY_DELAY).await;
                     }
-                    suspected = periods;
+                    suspected = next;
                 }
             }
-            publish_view(&listed.borrow().lost_periods, &suspected);
+            publish_view(&listed.borrow(), &suspected);
         }
     });
     Ok(())

@@ -31,12 +31,20 @@ impl Clock for PausedClock {
 struct Simulated {
     node: Node,
     registry: Registry,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Simulated {
     async fn start(bucket: Arc<dyn ObjectStore>, settings: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        Self::start_on(tempfile::tempdir().unwrap(), false, bucket, settings).await
+    }
+
+    async fn start_on(
+        directory: tempfile::TempDir,
+        has_wal: bool,
+        bucket: Arc<dyn ObjectStore>,
+        settings: &str,
+    ) -> Self {
         let file = directory.path().join("skald.yaml");
         let yaml = [
             &format!(
@@ -45,7 +53,7 @@ impl Simulated {
             ),
             "server: {http_listen_port: 0, grpc_listen_port: 0, otlp_grpc_listen_port: 'off',",
             "  http_listen_address: 127.0.0.1, grpc_listen_address: 127.0.0.1}",
-            "ingester: {wal: {enabled: false}}",
+            &format!("ingester: {{wal: {{enabled: {has_wal}}}}}"),
             "auth_enabled: true",
             settings,
         ];
@@ -62,7 +70,17 @@ impl Simulated {
         let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
         let host = Host { clock, store: Some(store), ..Host::new(registry.clone(), node.tasks.clone()) };
         Box::pin(node.start_roles(config, host, Arc::default())).await.unwrap();
-        Self { node, registry, _directory: directory }
+        Self { node, registry, directory }
+    }
+
+    /// Returns what the data directory would hold if the server were killed now.
+    fn directory_after_kill(&self) -> tempfile::TempDir {
+        let copy = tempfile::tempdir().unwrap();
+        std::fs::create_dir(copy.path().join("wal")).unwrap();
+        for entry in std::fs::read_dir(self.directory.path().join("wal")).unwrap().map(Result::unwrap) {
+            std::fs::copy(entry.path(), copy.path().join("wal").join(entry.file_name())).unwrap();
+        }
+        copy
     }
 
     async fn post(&self, tenant: usize, path: &str, body: String) {
@@ -155,6 +173,56 @@ async fn a_resting_server_and_its_duplicate_find_each_other() {
     assert_eq!(first.metric("skald_duplicate_processes"), 1);
     sleep(Duration::from_secs(10)).await;
     assert_eq!(second.metric("skald_duplicate_processes"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_warn_for_as_long_as_a_duplicate_runs() {
+    let bucket = Arc::new(InMemory::new());
+    let first = Simulated::start(bucket.clone(), "").await;
+    sleep(Duration::from_mins(5)).await;
+
+    let second = Simulated::start(bucket, "").await;
+    for seconds in 0..60 {
+        assert!(second.warns_at(START).await, "{seconds}");
+        assert!(first.warns_at(START).await || seconds <= 10, "{seconds}");
+        sleep(Duration::from_secs(1)).await;
+    }
+    for server in [&first, &second] {
+        assert!(server.get("/loki/api/v1/labels").await.contains("a second server writes to the same store"));
+        assert!(!server.get("/api/v1/status").await.contains("entries_lost"));
+    }
+
+    second.node.stop().await;
+    sleep(Duration::from_secs(11)).await;
+    assert!(!first.warns_at(START).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_switch_to_or_from_a_cluster_warns_only_without_the_wal() {
+    let _deterministic = Deterministic::enter(1);
+    for (before, after) in [("", CLUSTER), (CLUSTER, "")] {
+        let bucket = Arc::new(InMemory::new());
+        let killed = Simulated::start_on(tempfile::tempdir().unwrap(), true, bucket.clone(), before).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(killed.push(START).await, StatusCode::NO_CONTENT);
+        let directory = killed.directory_after_kill();
+
+        let bucket = after_kill(&bucket);
+        let without_wal = Simulated::start(bucket.clone(), after).await;
+        sleep(Duration::from_mins(1)).await;
+        assert!(without_wal.warns_at(START).await, "{after}");
+        assert!(without_wal.get("/api/v1/status").await.contains("entries_lost"), "{after}");
+        without_wal.node.stop().await;
+
+        let with_wal = Simulated::start_on(directory, true, bucket.clone(), after).await;
+        sleep(Duration::from_mins(1)).await;
+        assert!(!with_wal.warns_at(START).await, "{after}");
+        with_wal.node.stop().await;
+
+        let later = Simulated::start(bucket, after).await;
+        sleep(Duration::from_mins(1)).await;
+        assert!(!later.warns_at(START).await, "{after}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

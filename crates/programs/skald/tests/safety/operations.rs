@@ -5,7 +5,7 @@
 
 use super::*;
 
-const LOSS_WARNING: &str = "may be missing because write-ahead logs of ingesters were lost";
+const LOSS_WARNING: &str = "may be missing because write-ahead logs or table commits were lost";
 
 #[test]
 fn standalone_processes_on_one_store_detect_each_other() {

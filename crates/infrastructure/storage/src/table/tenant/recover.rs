@@ -7,11 +7,14 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
+use skald_model::TimeRange;
+use skald_model::time::SECOND;
 use tokio::time::Instant;
 
 use super::load::{Extent, LogBase};
 use super::{ClockReading, TenantTable};
 use crate::checksum;
+use crate::registry::Registry;
 use crate::store::MAX_CONCURRENT_DELETES;
 use crate::table::action::{self, Action, Metadata};
 use crate::table::checkpoint::{self, LastCheckpoint};
@@ -46,6 +49,8 @@ pub(in crate::table) struct LogScan {
     pub(in crate::table) is_broken: bool,
     /// The number of versions before the first commit that could not be applied.
     pub(in crate::table) intact_versions: i64,
+    /// The number of commits that are known to have existed, and are missing or corrupt.
+    pub(in crate::table) lost_commits: i64,
     /// True if another Delta writer has modified the table.
     pub(in crate::table) is_modified: bool,
     /// The modification time of the first commit after the checkpoint, in Unix milliseconds.
@@ -87,6 +92,7 @@ impl LogScan {
     }
 
     fn record_missing_commits(&mut self, first: i64, last: i64) {
+        self.lost_commits += last - first + 1;
         if first == last {
             self.errors.push(format!("commit {first} is missing"));
         } else {
@@ -157,6 +163,14 @@ impl TenantTable {
         *self.cached.lock() = None;
     }
 
+    /// Records a [lost period](crate::registry) for the blocks of lost commits. Only those commits had their timestamps, so
+    /// the period has no start.
+    pub(in crate::table) async fn record_lost_period(&self) -> Result<()> {
+        let now = ClockReading::now().unix_millis() / 1000 * SECOND;
+        let recorded = Registry::new(self.store.clone()).announce_loss(TimeRange::new(0, now + SECOND)).await;
+        recorded.map_err(|e| self.store_error("record a lost period", e))
+    }
+
     /// Replays the log from the latest intact checkpoint, skipping commits that cannot be applied.
     ///
     /// # Errors
@@ -184,6 +198,7 @@ impl TenantTable {
             errors: Vec::new(),
             is_broken: false,
             intact_versions: 0,
+            lost_commits: 0,
             is_modified: false,
             uncheckpointed_since: first_commit.map(|object| object.last_modified.timestamp_millis()),
         };
@@ -263,7 +278,12 @@ impl TenantTable {
                     }
                     log.push(replay.changes);
                 }
-                Err(error) => scan.record_error(error)?,
+                Err(error) => {
+                    if matches!(error, Error::Corrupt { .. }) {
+                        scan.lost_commits += 1;
+                    }
+                    scan.record_error(error)?;
+                }
             }
             version += 1;
         }

@@ -183,3 +183,47 @@ fn parses_origin_only_from_generated_names() {
         assert_eq!(parse(name), None, "{name}");
     }
 }
+
+async fn lost_periods(fixture: &Fixture) -> Vec<skald_model::TimeRange> {
+    crate::registry::Registry::new(fixture.store.clone()).list_all().await.unwrap().lost_periods
+}
+
+async fn delete_newest_block(fixture: &Fixture) {
+    let snapshot = fixture.catalog().snapshot(&tenant()).await.unwrap();
+    let newest = snapshot.blocks.iter().max_by_key(|block| block.summary.min_ts).unwrap();
+    fixture.memory.delete(&Path::from(format!("tables/fake/{}", newest.path))).await.unwrap();
+}
+
+#[tokio::test]
+async fn lost_commit_is_a_lost_period_only_if_its_block_is_lost_too() {
+    // Without the head file, only the ingester knows of the commit.
+    for (has_head, has_block) in [(true, true), (true, false), (false, true), (false, false)] {
+        let fixture = table_with_blocks(3).await;
+        if !has_block {
+            delete_newest_block(&fixture).await;
+        }
+        fixture.memory.delete(&commit_file(2)).await.unwrap();
+
+        let catalog = standalone_catalog(&fixture);
+        if has_head {
+            catalog.snapshot(&tenant()).await.unwrap();
+        } else {
+            fixture.memory.delete(&Path::from("tables/fake/_skald/head.json")).await.unwrap();
+            catalog.expect_version(&tenant(), 2).await.unwrap();
+        }
+        let periods = lost_periods(&fixture).await;
+        assert_eq!(periods.is_empty(), has_block, "has_head={has_head}");
+        assert!(periods.iter().all(|period| period.start == 0));
+    }
+}
+
+#[tokio::test]
+async fn block_of_one_lost_commit_does_not_stand_for_another() {
+    let fixture = table_with_blocks(3).await;
+    delete_newest_block(&fixture).await;
+    fixture.memory.put(&commit_file(1), "garbage".into()).await.unwrap();
+    fixture.memory.delete(&commit_file(2)).await.unwrap();
+
+    assert_eq!(standalone_catalog(&fixture).snapshot(&tenant()).await.unwrap().blocks.len(), 2);
+    assert_eq!(lost_periods(&fixture).await.len(), 1);
+}

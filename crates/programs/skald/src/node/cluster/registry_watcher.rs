@@ -3,7 +3,7 @@
 //! The registry has one object per ingester that may hold unflushed entries. Queries count an absent ingester
 //! as a missing replica.
 //!
-//! Each registration has the ingester's [`Guarantee`]. A standalone process uses only the lost periods of the listing.
+//! Each registration has the ingester's [`Guarantee`]. A standalone process uses the listing only to warn of missing entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
 use skald_model::{TimeRange, Timestamp};
 use skald_runtime::CancellationToken;
 use skald_storage::announcements::Listener;
+use skald_storage::presence::StandaloneWals;
 use skald_storage::registry::{self, Listing, Registration, Registry};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ impl RegisteredIngesters {
         self.by_name.get(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Registration> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Registration> {
         self.by_name.values()
     }
 
@@ -127,6 +128,8 @@ pub(crate) struct RegistryWatcher {
     write_lock: Semaphore,
     /// Serializes polls, so that a listing never replaces a newer one.
     poll_lock: Semaphore,
+    /// `None` once a poll has found none of them, which saves the requests.
+    standalone_wals: parking_lot::Mutex<Option<Arc<StandaloneWals>>>,
 }
 
 impl RegistryWatcher {
@@ -140,7 +143,13 @@ impl RegistryWatcher {
             is_leaving: AtomicBool::new(false),
             write_lock: Semaphore::new(1),
             poll_lock: Semaphore::new(1),
+            standalone_wals: parking_lot::Mutex::new(None),
         }
+    }
+
+    /// Counts the periods of `wals` as lost, for as long as no ingester has adopted them.
+    pub(super) fn with_standalone_wals(self, wals: Arc<StandaloneWals>) -> Self {
+        Self { standalone_wals: parking_lot::Mutex::new(Some(wals)), ..self }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<RegisteredIngesters> {
@@ -250,7 +259,20 @@ impl RegistryWatcher {
         // Read this process's registration before listing. If the process registers during the listing, the
         // listing may lack it, and `apply_listing` would conclude that it had been removed.
         let registration = self.registration.lock().clone();
-        self.apply_listing(self.store.list_all().await?, registration).await
+        // The evidence of a standalone WAL is deleted after the registry has replaced it, so this order cannot miss both.
+        let standalone_periods = self.standalone_periods().await?;
+        let mut listing = self.store.list_all().await?;
+        listing.lost_periods.extend(standalone_periods);
+        self.apply_listing(listing, registration).await
+    }
+
+    async fn standalone_periods(&self) -> registry::Result<Vec<TimeRange>> {
+        let Some(wals) = self.standalone_wals.lock().clone() else { return Ok(Vec::new()) };
+        let periods = wals.periods().await?;
+        if periods.is_empty() {
+            *self.standalone_wals.lock() = None;
+        }
+        Ok(periods)
     }
 
     fn apply_members(&self, members: &[MemberInfo]) {

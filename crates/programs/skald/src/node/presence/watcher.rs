@@ -2,7 +2,7 @@
 //!
 //! One that is running is a *duplicate*: a second standalone process on this store, or a second ingester with this name. A
 //! query reaches only one of the two and misses the unflushed entries of the other, so this process flushes continuously while
-//! the duplicate exists. One that has stopped without flushing has taken its WAL with it.
+//! the duplicate exists, and a standalone one warns. One that has stopped without flushing has taken its WAL with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,12 @@ use skald_rpc::Ingester as _;
 use skald_runtime::{Clock, LogThrottle};
 use skald_storage::announcements::Listener;
 use skald_storage::presence::{LostWal, Presence};
+use skald_storage::registry::Registry;
 use skald_storage::table::Catalog;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::Suspicion;
 use crate::node::context::NodeContext;
 
 /// A running process refreshes its heartbeat within one interval. This many without a change mean that it has stopped.
@@ -48,8 +50,8 @@ pub(super) struct Watcher {
     /// The period of the records that this process's own WAL has lost, until it is recorded.
     own_loss: Option<TimeRange>,
     /// See [`SuspectedLosses`](super::SuspectedLosses).
-    suspect: mpsc::Sender<Vec<TimeRange>>,
-    suspected: Option<Vec<TimeRange>>,
+    suspect: mpsc::Sender<Suspicion>,
+    suspected: Option<Suspicion>,
     /// When the suspected periods end: the last time that no other WAL was suspected.
     noticed_at: Timestamp,
 }
@@ -58,7 +60,7 @@ impl Watcher {
     pub(super) fn new(
         presence: Presence,
         ingester: Arc<Ingester>,
-        suspect: mpsc::Sender<Vec<TimeRange>>,
+        suspect: mpsc::Sender<Suspicion>,
         context: &NodeContext,
     ) -> Self {
         let now = context.clock.now();
@@ -125,7 +127,7 @@ impl Watcher {
 
     async fn poll(&mut self) -> Result<()> {
         let now = self.clock.now();
-        if self.suspected.as_ref().is_none_or(Vec::is_empty) {
+        if self.suspected.as_ref().is_none_or(|suspected| suspected.periods.is_empty()) {
             self.noticed_at = now;
         }
         self.presence.heartbeat().set_unflushed_since(self.ingester.oldest_stamp().unwrap_or(now / SECOND));
@@ -140,6 +142,7 @@ impl Watcher {
         }
         if self.may_have_notes {
             self.presence.discard_own_notes().await?;
+            self.discard_own_registration().await?;
             self.give_up(self.presence.notes().await?).await?;
         }
         self.may_have_notes = self.has_company();
@@ -149,6 +152,19 @@ impl Watcher {
         }
         let silent = self.presence.silent_wals().await?;
         self.publish_suspicion(&silent).await;
+        Ok(())
+    }
+
+    /// Deregisters the ingester that this standalone process was in a cluster. The heartbeat now stands for its entries.
+    async fn discard_own_registration(&self) -> Result<()> {
+        if self.is_clustered {
+            return Ok(());
+        }
+        let instance = self.ingester.instance();
+        let registry = Registry::new(self.catalog.store().clone());
+        if registry.find(&instance.id).await?.is_some_and(|registration| instance.holds_wal(&registration)) {
+            registry.deregister(&instance.id).await?;
+        }
         Ok(())
     }
 
@@ -169,10 +185,11 @@ impl Watcher {
         let replaced = wals.iter().filter(|lost| lost.other_identity.is_none());
         let periods: Vec<_> =
             replaced.map(|lost| lost.period(self.noticed_at)).chain(self.own_loss).collect();
-        if self.suspected.as_ref() != Some(&periods) {
-            self.suspected = Some(periods.clone());
+        let suspicion = Suspicion { periods, has_duplicate: self.duplicates.get() > 0 };
+        if self.suspected.as_ref() != Some(&suspicion) {
+            self.suspected = Some(suspicion.clone());
             // A cluster does not listen, because its registry tells of lost WALs.
-            let _ = self.suspect.send(periods).await;
+            let _ = self.suspect.send(suspicion).await;
         }
     }
 
