@@ -161,7 +161,7 @@ paths:
   /api/v1/search:
     parameters: [{$ref: "#/components/parameters/Tenant"},
       {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
-      {name: for, in: query, description: Makes the selector of a search valid in a rule or takes names for stream labels., schema: {type: string, enum: [rule, streams]}},
+      {name: for, in: query, description: Makes the selector of a search valid in a rule or takes names for stream labels., schema: {type: string, enum: [rule, streams, delete]}},
       {name: text, in: query, description: A search or a LogQL query. Empty matches all entries., schema: {type: string}}]
     get: {operationId: translateSearch, summary: Translate a search to LogQL, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/Translation"}, default: {$ref: "#/components/responses/Error"}}}
@@ -270,6 +270,7 @@ paths:
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
       {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
       {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
+      {name: format, in: query, description: "`prometheus` returns counts as text.", schema: {enum: [json, prometheus], default: json}},
       {name: limit, in: query, description: Maximum runs., schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}}]
     get: {operationId: listRuns, summary: List runs and how they ended, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/RunList"}, default: {$ref: "#/components/responses/Error"}}}

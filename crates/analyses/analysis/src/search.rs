@@ -84,6 +84,8 @@ pub struct Translator {
 pub enum Names {
     /// A label, and in the streams that lack it, a field or text.
     Any,
+    /// Only the label, if a stream has it with that value.
+    LabelsFirst,
     /// Only a label.
     Labels,
 }
@@ -206,7 +208,7 @@ impl Translator {
         }
 
         let without_label = frontend.label_names(request(Matcher::equal(name, "").to_string())).await;
-        let is_universal = self.names == Names::Labels || without_label.is_ok_and(|names| names.is_empty());
+        let is_universal = self.names != Names::Any || without_label.is_ok_and(|names| names.is_empty());
         Ok(Some(StreamLabel { name: name.to_owned(), values, is_universal }))
     }
 }

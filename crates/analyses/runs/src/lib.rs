@@ -39,7 +39,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::airflow::RUN_LINES;
 use skald_diagnosis::aliases::{self, MlflowRun};
-use skald_diagnosis::identity::{self, EVENT_STREAM, Identity, REPORT_STREAMS, is_process};
+use skald_diagnosis::identity::{self, EVENT_STREAM, Identity, is_process};
 use skald_diagnosis::paths::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
@@ -446,6 +446,24 @@ fn affordable_runs(runs: &[Resolved]) -> usize {
     within_budget.count().max(MIN_DIAGNOSED_RUNS).min(runs.len())
 }
 
+/// Counts the runs of `list` by service, status and category, in the text format of Prometheus.
+pub fn to_prometheus(list: &RunList) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for run in &list.runs {
+        *counts.entry((&run.service, run.status, run.category)).or_default() += 1;
+    }
+
+    let mut text =
+        "# HELP skald_runs Runs with lines in the time range.\n# TYPE skald_runs gauge\n".to_owned();
+    for ((service, status, category), count) in counts {
+        let service = service.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        let category = category.map(|category| category.to_string()).unwrap_or_default();
+        let labels = format!(r#"service="{service}",status="{status}",category="{category}""#);
+        text += &format!("skald_runs{{{labels}}} {count}\n");
+    }
+    text
+}
+
 impl Evaluator {
     async fn new(
         analyzer: &Analyzer,
@@ -573,8 +591,10 @@ impl Evaluator {
         if candidate.reports_query().is_some() {
             // Kubernetes' events and the exits of containers only repeat what a report says.
             let is_reported = job.as_ref().is_some_and(|job| job.latest().state != State::Ended);
-            let streams =
-                BTreeSet::from_iter(REPORT_STREAMS.into_iter().chain(is_reported.then_some(EVENT_STREAM)));
+            let mut streams = BTreeSet::from([state_report::LABEL_VALUE]);
+            if is_reported {
+                streams.insert(EVENT_STREAM);
+            }
             context.query = add_matcher(&context.query, &none_of(state_report::LABEL, &streams));
         }
         if let Some(sidecars) = job.as_ref().map(Job::sidecars).filter(|sidecars| !sidecars.is_empty()) {

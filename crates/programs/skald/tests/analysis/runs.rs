@@ -397,6 +397,8 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
 
     assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
     assert_eq!(server.count_lines(&server.diagnosis("r")["tasks"][0]["query"]), 4);
+    let counts = server.get(&url("/api/v1/runs", &[("query", ALL), ("format", "prometheus")])).1;
+    assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="unknown"} 2"#]);
 }
 
 #[test]

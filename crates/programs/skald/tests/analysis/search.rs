@@ -142,5 +142,23 @@ fn an_entry_leads_to_its_whole_record() {
 #[test]
 fn rejects_an_unknown_purpose() {
     let (_dir, server) = Server::start_temp(&[]);
-    assert_eq!(server.get("/api/v1/search?text=a&for=delete").0, 400);
+    assert_eq!(server.get("/api/v1/search?text=a&for=other").0, 400);
+}
+
+#[test]
+fn a_search_for_a_delete_prefers_a_label_to_a_field() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let time = (now() - SECOND).to_string();
+    let streams = json!([
+        {"stream": {"app": "a", "team": "ml"}, "values": [[time, "by label"]]},
+        {"stream": {"app": "b"}, "values": [[time, "team=ml by field"]]},
+    ]);
+    let push = json!({ "streams": streams }).to_string();
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &push).0, 204);
+
+    let count = |purpose| {
+        let translation = server.get_json(&url("/api/v1/search", &[("text", "team:ml"), ("for", purpose)]));
+        server.count_lines(&translation["query"])
+    };
+    assert_eq!((count(""), count("delete")), (2, 1));
 }

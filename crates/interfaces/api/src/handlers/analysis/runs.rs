@@ -1,5 +1,7 @@
 //! The runs endpoints.
 
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse as _;
 use skald_analysis::Selection;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_sanitized_name;
@@ -13,14 +15,30 @@ const DEFAULT_LIMIT: usize = 1000;
 const MAX_LIMIT: usize = 10_000;
 const MAX_KEY_BYTES: usize = 128;
 
+enum ListFormat {
+    Json,
+    Prometheus,
+}
+
 /// `GET` and `POST /api/v1/runs`
 pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
     let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
+    let format = match request.params.first("format") {
+        "" | "json" => ListFormat::Json,
+        "prometheus" => ListFormat::Prometheus,
+        other => return Err(invalid("format", format!("expected json or prometheus, got {other:?}"))),
+    };
 
     let list = question(&request, &selection)?.list(limit).await?;
-    request.responder().json(list).await
+    match format {
+        ListFormat::Json => request.responder().json(list).await,
+        ListFormat::Prometheus => {
+            let headers = [(CONTENT_TYPE, "text/plain; version=0.0.4")];
+            Ok((headers, runs::to_prometheus(&list)).into_response())
+        }
+    }
 }
 
 /// `GET` and `POST /api/v1/runs/summary`

@@ -60,7 +60,8 @@ async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<T
         // The selector of a rule must require a label, as in Loki.
         "rule" => std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki,
         "streams" => names = Names::Labels,
-        other => return Err(invalid("for", format!("expected rule or streams, got {other:?}"))),
+        "delete" => names = Names::LabelsFirst,
+        other => return Err(invalid("for", format!("expected rule, streams or delete, got {other:?}"))),
     }
     Ok(Translator::new(request.analyzer.clone(), &limits, range, names).await?)
 }
