@@ -245,7 +245,7 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
         Fault::RateLimited => new(
             format!("Tenant {tenant} sends more than its limit allows"),
             "Lines arrive late, and are lost if the sender gives up.",
-            "Raise the setting, or send less. The Cost tab shows which services send the most.",
+            "Raise the setting, or send less. `skald cost` shows which services send the most.",
         ),
         Fault::PushesRejected => new(
             format!("Lines of tenant {tenant} are rejected"),
