@@ -1,6 +1,6 @@
 //! `skald view`: shows log files in the web UI, from a server with a temporary store.
 
-mod token;
+pub(super) mod token;
 
 use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

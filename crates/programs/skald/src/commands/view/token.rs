@@ -1,4 +1,4 @@
-//! Keeps the other users of a machine out of `skald view`.
+//! Keeps the other users of a machine out of the servers of `skald view` and `skald rules test`.
 //!
 //! Every request needs the token of the printed link: as the parameter `token`, as a bearer token, or in the cookie
 //! that the link sets.
@@ -17,7 +17,7 @@ use skald_secret::Secret;
 
 /// 128 random bits in hexadecimal.
 #[derive(Clone)]
-pub(super) struct Token(Secret);
+pub(in crate::commands) struct Token(Secret);
 
 #[derive(Clone)]
 struct Guard {
@@ -27,18 +27,18 @@ struct Guard {
 }
 
 impl Token {
-    pub(super) fn generate() -> io::Result<Self> {
+    pub(in crate::commands) fn generate() -> io::Result<Self> {
         let mut bytes = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut bytes)?;
         Ok(Self(format!("{:032x}", u128::from_ne_bytes(bytes)).into()))
     }
 
-    pub(super) fn secret(&self) -> &Secret {
+    pub(in crate::commands) fn secret(&self) -> &Secret {
         &self.0
     }
 
     /// Requires the token for all routes of the server at `address`.
-    pub(super) fn guard(&self, router: Router, address: SocketAddr) -> Router {
+    pub(in crate::commands) fn guard(&self, router: Router, address: SocketAddr) -> Router {
         let guard = Guard { token: self.clone(), cookie_prefix: format!("skald_view_{}=", address.port()) };
         router.layer(from_fn_with_state(guard, check))
     }
