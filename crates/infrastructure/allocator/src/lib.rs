@@ -36,7 +36,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use libmimalloc_sys as sys;
 use mimalloc::MiMalloc;
 
 use crate::pool::{Buffer, Pool, SizeClass};
@@ -49,7 +48,7 @@ const POOL_ALIGN: usize = 64;
 const PURGES_PER_EVICTION: usize = 5;
 
 /// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
-const PURGE_DELAY: sys::mi_option_t = 15;
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
 /// How long freed memory is retained. The ingester's in-memory buffers of tens of megabytes are allocated and
 /// freed constantly, so mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With
@@ -58,10 +57,10 @@ const PURGE_DELAY_MS: std::ffi::c_long = 3;
 
 /// mimalloc option ID: commit an entire arena when it is reserved. If enabled, freed parts of the arena stay
 /// resident for a long time, which doubles resident memory under concurrent pushes and queries.
-const ARENA_EAGER_COMMIT: sys::mi_option_t = 4;
+const ARENA_EAGER_COMMIT: libmimalloc_sys::mi_option_t = 4;
 
 /// mimalloc option ID: allow transparent huge pages.
-const ALLOW_THP: sys::mi_option_t = 43;
+const ALLOW_THP: libmimalloc_sys::mi_option_t = 43;
 
 /// Allocation sizes that share 4 MiB pages in mimalloc, in bytes.
 const SHARED_PAGE_SIZES: RangeInclusive<usize> = ((64 << 10) + 1)..=(512 << 10);
@@ -73,9 +72,9 @@ pub fn configure() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to set an option")]
     // SAFETY: setting options is not thread safe, and this runs before any other thread does.
     unsafe {
-        sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
-        sys::mi_option_set(ARENA_EAGER_COMMIT, 0);
-        sys::mi_option_set(ALLOW_THP, 0);
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
+        libmimalloc_sys::mi_option_set(ARENA_EAGER_COMMIT, 0);
+        libmimalloc_sys::mi_option_set(ALLOW_THP, 0);
     }
     disable_transparent_huge_pages();
 }
@@ -111,7 +110,7 @@ pub fn purge() {
     // SAFETY: may be called at any time from any thread.
     unsafe {
         let force = true;
-        sys::mi_collect(force);
+        libmimalloc_sys::mi_collect(force);
     }
 }
 
@@ -123,7 +122,7 @@ fn evict_idle_buffers() {
             #[expect(unsafe_code, reason = "frees memory")]
             // SAFETY: mimalloc allocated the buffer, and the pool was its only owner.
             unsafe {
-                sys::mi_free(buffer.0.as_ptr().cast());
+                libmimalloc_sys::mi_free(buffer.0.as_ptr().cast());
             }
         }
     }
@@ -172,7 +171,7 @@ fn allocate_buffer(class: SizeClass) -> *mut u8 {
     #[expect(unsafe_code, reason = "allocates memory")]
     // SAFETY: the alignment is a power of two.
     unsafe {
-        sys::mi_malloc_aligned(padded_size(class.bytes()), POOL_ALIGN).cast()
+        libmimalloc_sys::mi_malloc_aligned(padded_size(class.bytes()), POOL_ALIGN).cast()
     }
 }
 

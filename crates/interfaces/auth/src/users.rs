@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{anyhow, bail};
 use prometheus::IntGauge;
 use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
@@ -70,7 +70,7 @@ impl FileSource for UsersFile {
         "auth.file"
     }
 
-    fn read(&self) -> Result<Contents> {
+    fn read(&self) -> anyhow::Result<Contents> {
         if self.path.is_empty() {
             return Ok(Contents::Text("{}".to_owned()));
         }
@@ -80,7 +80,7 @@ impl FileSource for UsersFile {
         })
     }
 
-    fn build(&self, contents: &Contents) -> Result<Users> {
+    fn build(&self, contents: &Contents) -> anyhow::Result<Users> {
         match contents {
             Contents::Text(yaml) => Users::parse(yaml).map_err(|reason| self.error(&reason)),
             Contents::Unreadable(error) => Err(self.error(&anyhow!("failed to read file: {error}"))),
@@ -148,7 +148,7 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 impl GrantEntry {
     /// Builds the grant. An empty list of tenants, permissions or selectors allows nothing. Such a list is not an
     /// error, because a script that removes the last item means to revoke the access.
-    fn to_grant(&self) -> Result<Grant> {
+    fn to_grant(&self) -> anyhow::Result<Grant> {
         let mut permissions = self.permissions.clone().ok_or_else(|| anyhow!("no permissions"))?;
         if self.tenants.is_none() && permissions.iter().any(|permission| !permission.is_for_cluster()) {
             bail!("no tenants; use \"*\" for all tenants");
@@ -170,7 +170,7 @@ impl GrantEntry {
 }
 
 impl Entry {
-    fn grants(&self) -> Result<Vec<Grant>> {
+    fn grants(&self) -> anyhow::Result<Vec<Grant>> {
         let inline = GrantEntry {
             tenants: self.tenants.clone(),
             permissions: self.permissions.clone(),
@@ -190,13 +190,13 @@ impl Entry {
         grants.map_err(|error| anyhow!("{} has {error}", self.name))
     }
 
-    fn account(&self, kind: AccountKind) -> Result<Arc<Account>> {
+    fn account(&self, kind: AccountKind) -> anyhow::Result<Arc<Account>> {
         Ok(Arc::new(Account::new(self.name.clone(), kind, self.grants()?)))
     }
 }
 
 impl Users {
-    pub(super) fn parse(yaml: &str) -> Result<Self> {
+    pub(super) fn parse(yaml: &str) -> anyhow::Result<Self> {
         let file: File = skald_config::yaml::from_str(yaml)?;
 
         let mut names = HashSet::new();
@@ -223,7 +223,7 @@ impl Users {
         self.tokens.values().find(|account| account.name() == name)
     }
 
-    fn add_user(&mut self, entry: &Entry) -> Result<()> {
+    fn add_user(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: Some(password), sha256: None, .. } = entry else {
             bail!("user {} must have a password and no sha256", entry.name);
         };
@@ -236,7 +236,7 @@ impl Users {
         Ok(())
     }
 
-    fn add_token(&mut self, entry: &Entry) -> Result<()> {
+    fn add_token(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
             bail!("token {} must have a sha256 and no password", entry.name);
         };
@@ -251,7 +251,7 @@ impl Users {
         Ok(())
     }
 
-    fn add_group(&mut self, entry: &Entry) -> Result<()> {
+    fn add_group(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: None, sha256: None, .. } = entry else {
             bail!("group {} must have no password and no sha256", entry.name);
         };
