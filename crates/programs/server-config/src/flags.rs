@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::{Flag, keys, removed};
+use super::{Flag, keys};
 
 /// The parsed `loki_flags.txt`, whose header describes the format.
 static FLAGS: LazyLock<Vec<FlagMapping>> = LazyLock::new(|| parse(include_str!("loki_flags.txt")));
@@ -47,7 +47,7 @@ fn parse(table: &'static str) -> Vec<FlagMapping> {
 /// Returns the key that `flag` sets, or `None` for a Loki flag that Skald ignores. The returned key may be
 /// unknown. `defaults` is the default configuration as a JSON tree, which defines Skald's keys.
 ///
-/// An exact entry in `loki_flags.txt` takes precedence, then a known or removed key that is spelled like the
+/// An exact entry in `loki_flags.txt` takes precedence, then a known key that is spelled like the
 /// flag, and then the longest matching prefix entry.
 pub(crate) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
@@ -60,7 +60,7 @@ pub(crate) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     }
 
     let direct_key = name.replace('-', "_");
-    if keys::is_known(&direct_key, defaults) || removed::check(&direct_key).is_err() {
+    if keys::is_known(&direct_key, defaults) {
         return Some(direct_key);
     }
 

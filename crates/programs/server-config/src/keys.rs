@@ -12,7 +12,6 @@ use serde_json::{Map, Value};
 
 use super::ignored::{IgnoreReason, IgnoredSetting};
 use super::precedence::get;
-use super::removed::{self, REMOVED_KEYS};
 
 /// Loki's URL shorthand for an S3 section. It is expanded into individual keys before they are checked.
 const S3_URL: &str = "common.storage.s3.s3";
@@ -153,7 +152,7 @@ pub(crate) struct MovedSection {
 /// back to its original path for messages.
 ///
 /// # Errors
-/// Fails if any key is unknown, removed or rejected. The error lists all such keys and suggests the closest
+/// Fails if any key is unknown or rejected. The error lists all such keys and suggests the closest
 /// match for unknown ones.
 pub(crate) fn check(
     tree: &mut Value,
@@ -182,9 +181,8 @@ pub(crate) enum Effect {
 /// Returns the effect of setting the dotted `key` to the unparsed `value`.
 ///
 /// # Errors
-/// Fails if the key is unknown or removed, names a section, or enables a rejected setting, or if a list has brackets.
+/// Fails if the key is unknown, names a section, or enables a rejected setting, or if a list has brackets.
 pub(crate) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect> {
-    removed::check(key)?;
     match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
         Some(Value::Object(_)) => bail!("{key} is a section, not a key"),
         Some(Value::Array(_)) if has_list_brackets(value) => {
@@ -218,7 +216,7 @@ pub(crate) fn is_known(key: &str, defaults: &Value) -> bool {
 
 /// What an environment variable means.
 pub(crate) enum Variable {
-    /// It sets this dotted key, which may be unknown or removed.
+    /// It sets this dotted key, which may be unknown.
     Key(String),
     /// It was probably meant to set this key.
     Resembles(String),
@@ -240,10 +238,9 @@ pub(crate) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     keys.retain(|key| is_known(key, defaults));
 
     let flat = dotted.replace('.', "_");
-    let candidates = keys.iter().map(String::as_str).chain(REMOVED_KEYS.iter().map(|removed| removed.key));
-    let matching: Vec<_> = candidates.filter(|key| key.replace('.', "_") == flat).collect();
+    let matching: Vec<_> = keys.iter().filter(|key| key.replace('.', "_") == flat).collect();
     if let [key] = matching[..] {
-        return Variable::Key(key.to_owned());
+        return Variable::Key(key.clone());
     }
     if dotted.contains('.') {
         return Variable::Key(dotted);
@@ -285,10 +282,6 @@ impl KeyChecker<'_> {
     fn walk(&mut self, map: &mut Map<String, Value>, defaults: &Value, parent: &str) {
         map.retain(|key, value| {
             let path = child_path(parent, key);
-            if let Err(error) = removed::check(&path) {
-                self.errors.push(error);
-                return false;
-            }
             if let Some(reason) = LOKI_KEYS.rejection_reason(&path) {
                 if !is_off(value) {
                     self.errors.push(anyhow!("{}: {reason}", self.original_path(&path)));

@@ -16,7 +16,6 @@ mod loki_file;
 mod memory;
 mod overrides;
 mod precedence;
-mod removed;
 mod rule_storage;
 mod s3_url;
 mod sections;

@@ -333,26 +333,6 @@ fn rejects_settings_unsafe_to_ignore() {
 }
 
 #[test]
-fn refuses_removed_settings_from_every_source() {
-    let load_flag = |flag| Config::load(&Sources { flags: vec![flag], ..Sources::default() });
-    for removed::RemovedKey { key, advice } in removed::REMOVED_KEYS {
-        let yaml = key.rsplit('.').fold("0".to_owned(), |inner, name| format!("{{{name}: {inner}}}"));
-        let variable = format!("SKALD_{}", key.to_ascii_uppercase());
-        let errors = [
-            load_yaml(&yaml).unwrap_err(),
-            load_flag(Flag::for_key("--set", key, "0")).unwrap_err(),
-            load_flag(flag(&format!("-{key}"), "0")).unwrap_err(),
-            load_environment(&[(&variable.replace('.', "__"), "0")]).unwrap_err(),
-            load_environment(&[(&variable.replace('.', "_"), "0")]).unwrap_err(),
-        ];
-
-        for error in errors {
-            assert!(error.to_string().contains(&format!("{key} was removed; {advice}")), "{error}");
-        }
-    }
-}
-
-#[test]
 fn accepts_loki_tls_keys() {
     let LoadedConfig { config, ignored, .. } = load_yaml(
         "server:
