@@ -38,10 +38,10 @@ def steps(job, start, seconds):
     return stream({"job": "slurm", "job_id": str(job)}, lines)
 
 
-def facts(job, second, state, start, end=None):
-    line = {"level": "debug" if state == "RUNNING" else "info", "job": str(job), "state": state, "name": "fit", "owner": f"user{job % 47}",
+def report(job, second, state, start, end=None):
+    line = {"level": "debug" if state == "running" else "info", "id": str(job), "platform": "Slurm", "state": state, "name": "fit", "owner": f"user{job % 47}",
             "nodes": f"gpu{job % 200}", "gpus": 8, "start_second": int(start), "end_second": end and int(end)}
-    return stream({"job": "slurm", "job_id": str(job), "stream": "scheduler"}, [(second, json.dumps(line, separators=(",", ":")))])
+    return stream({"job": "slurm", "job_id": str(job), "stream": "run_state"}, [(second, json.dumps(line, separators=(",", ":")))])
 
 
 def compare(o, title, history, next_push, is_ready):
@@ -75,11 +75,11 @@ def active(o):
     now = int(time.time())
     start = now - HISTORY_SECONDS
     jobs = range(o.active)
-    history = [encode([steps(job, start, range(start, now, STEP_SECONDS)), facts(job, start, "RUNNING", start)]) for job in jobs]
+    history = [encode([steps(job, start, range(start, now, STEP_SECONDS)), report(job, start, "running", start)]) for job in jobs]
 
     def next_push(now):
         return [*(steps(job, start, [now]) for job in jobs if (job + now) % STEP_SECONDS == 0),
-                *(facts(job, now, "RUNNING", start) for job in jobs if (job + now) % REPEAT_SECONDS == 0)]
+                *(report(job, now, "running", start) for job in jobs if (job + now) % REPEAT_SECONDS == 0)]
 
     has_started_all = lambda metrics: metrics.get('skald_run_monitor_events_total{event="started"}') == o.active
     compare(o, f"{o.active:,} active runs", history, next_push, has_started_all)
@@ -103,7 +103,7 @@ def month(o):
         def job_streams(job):
             end = now - 7200 - (o.finished - job) * 29 * 86400 // o.finished
             start = end - 20 * STEP_SECONDS
-            return steps(job, start, range(start, end, STEP_SECONDS)), facts(job, end, "FAILED" if job % 9 == 0 else "COMPLETED", start, end)
+            return steps(job, start, range(start, end, STEP_SECONDS)), report(job, end, "failed" if job % 9 == 0 else "succeeded", start, end)
 
         for first in range(0, o.finished, 500):
             server.push(encode([each for job in range(first, min(first + 500, o.finished)) for each in job_streams(job)]))

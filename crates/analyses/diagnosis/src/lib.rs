@@ -45,7 +45,7 @@ pub use outcome::usage::Usage;
 pub use reading::accounting::Accounting;
 pub use reading::evidence::Evidence;
 pub use reading::heartbeats::Heartbeats;
-pub use reading::job::{CRASH_LOOP, Job, read_stored_facts};
+pub use reading::job::{CRASH_LOOP, Job};
 pub use reading::known::{Category, KnownFailures, RetryVerdict};
 pub use reading::line::{Level, Line, Origin, Source};
 pub use reading::marks::{has_nan, has_progress};

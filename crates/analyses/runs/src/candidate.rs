@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
+use skald_diagnosis::identity::is_airflow;
 pub(super) use skald_diagnosis::identity::{FILENAME, is_reports, run_file};
-use skald_diagnosis::identity::{REPORT_STREAMS, is_airflow};
 use skald_diagnosis::paths::{self, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::state_report;
@@ -129,7 +129,7 @@ pub(super) fn qualifier(key: &str) -> Option<&'static str> {
 
 /// Returns the matcher for the streams of state reports.
 pub(super) fn reports_matcher() -> String {
-    any_of(state_report::LABEL, &REPORT_STREAMS.into())
+    Matcher::equal(state_report::LABEL, state_report::LABEL_VALUE).to_string()
 }
 
 /// Returns the names of the labels that tell processes apart. The service comes first.

@@ -220,11 +220,12 @@ fn push(client: &Client) -> Result<()> {
 /// Pushes the state report of a Slurm job whose node has failed, and waits for its event.
 fn push_failed_run(client: &Client) -> Result<()> {
     let end = clock::now() / 1_000_000_000 - 120;
-    let facts = serde_json::json!({
-        "job": "7", "state": "NODE_FAIL", "owner": "ada", "nodes": "gpu1", "gpus": 8, "start_second": end - 1800, "end_second": end,
+    let report = serde_json::json!({
+        "id": "7", "platform": "Slurm", "state": "failed", "reason": "NODE_FAIL", "owner": "ada", "nodes": "gpu1", "gpus": 8,
+        "start_second": end - 1800, "end_second": end,
     });
-    let labels = [("job", "slurm"), ("job_id", "7"), ("stream", "scheduler")];
-    let entry = Entry::new(end * 1_000_000_000, facts.to_string());
+    let labels = [("job", "slurm"), ("job_id", "7"), ("stream", "run_state")];
+    let entry = Entry::new(end * 1_000_000_000, report.to_string());
     let response = client.push(&encode_json(&[Stream::new(&labels, vec![entry])])?)?;
     ensure!(response.status == 204, "push returned status {}: {}", response.status, response.text());
 

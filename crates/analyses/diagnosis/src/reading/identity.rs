@@ -32,9 +32,7 @@ const WORKLOAD_KEYS: [&str; 2] = ["job_name", "k8s_job_name"];
 const JOB_ID: &str = "job_id";
 /// Tells apart the workloads that have had one name.
 const JOB_UID: &str = "job_uid";
-/// The values of the label `stream` for state reports, and for the facts that release 0.3 stored in their place.
-pub const REPORT_STREAMS: [&str; 2] = [state_report::LABEL_VALUE, "scheduler"];
-/// The value of that label for the events of Kubernetes and the exits of containers.
+/// The value of the label `stream` for the events of Kubernetes and the exits of containers.
 pub const EVENT_STREAM: &str = "events";
 /// The labels that together tell other processes apart. The first that a stream has is its name.
 ///
@@ -195,7 +193,7 @@ pub fn is_process(by: &str) -> bool {
 
 /// Returns `true` for the labels of state reports.
 pub fn is_reports(labels: &Labels) -> bool {
-    labels.get(state_report::LABEL).is_some_and(|stream| REPORT_STREAMS.contains(&stream))
+    labels.get(state_report::LABEL) == Some(state_report::LABEL_VALUE)
 }
 
 /// Returns `true` for the labels of Kubernetes' events.

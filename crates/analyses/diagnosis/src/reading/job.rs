@@ -655,26 +655,6 @@ fn is_failure(report: &StateReport) -> bool {
     matches!(report.state, State::Failed | State::Retrying)
 }
 
-/// Converts a line that release 0.3 has stored under `stream="scheduler"`.
-pub fn read_stored_facts(line: &[u8]) -> Option<StateReport> {
-    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(line).ok()?;
-    let job = fields.remove("job")?.as_str()?.to_owned();
-    let word = fields.insert("state".into(), "ended".into())?;
-    let attempt = fields.remove("requeues").unwrap_or(0.into());
-    fields.extend([("id".into(), job.as_str().into()), ("attempt".into(), attempt)]);
-
-    let ended: StateReport = serde_json::from_value(fields.into()).ok()?;
-    let report = ended.clone().with_slurm_state(word.as_str()?).unwrap_or(ended);
-    Some(match job.split_once('/') {
-        Some((id, rank)) => {
-            StateReport { id: id.into(), part: rank.into(), platform: String::new(), ..report }
-        }
-        // It is the UID of a pod.
-        None if job.contains('-') => StateReport { part: job, platform: KUBERNETES.into(), ..report },
-        None => report,
-    })
-}
-
 /// Rounds to four decimals, which is less than a second of one GPU.
 pub(crate) fn round(hours: f64) -> f64 {
     (hours * 1e4).round() / 1e4
@@ -810,12 +790,5 @@ mod tests {
             StateReport { state: State::Failed, command_id: "a".into(), end_second: Some(1), ..first };
         let job = Job::new([(time, crashed), running("rank 1", "n2", 2)]).unwrap();
         assert_eq!(job.latest().state, State::Failed);
-    }
-
-    #[test]
-    fn reads_the_facts_that_were_stored_before_reports() {
-        let line = br#"{"level":"info","job":"7","state":"TIMEOUT","gpus":8,"end_second":null,"requeues":1}"#;
-        let StateReport { id, state, reason, attempt, gpus, .. } = read_stored_facts(line).unwrap();
-        assert_eq!((&*id, state, &*reason, attempt, gpus), ("7", State::Failed, "TIMEOUT", 1, 8));
     }
 }

@@ -1,7 +1,7 @@
 //! Reads what the platform says about a run: its state reports, or the output of `sacct`.
 
 use skald_analysis::{Analyzer, Page, Selection};
-use skald_diagnosis::{Accounting, Job, read_stored_facts};
+use skald_diagnosis::{Accounting, Job};
 use skald_formats::state_report::{REPEAT_INTERVAL, REPETITION_TEXT, StateReport};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
@@ -47,14 +47,9 @@ pub(crate) async fn from_reports(
 }
 
 fn fold(entries: &[LogEntry]) -> Option<Job> {
-    let read = |parse: fn(&[u8]) -> Option<StateReport>| {
-        Job::new(entries.iter().filter_map(|entry| Some((entry.timestamp, parse(&entry.line)?))))
-    };
-    read(|line| StateReport::parse(line).ok()).map(Job::repeated).or_else(|| {
-        // After an upgrade, a pod has further labels, so the end of its facts means nothing.
-        let job = read(read_stored_facts)?;
-        Some(if job.latest().platform == "Kubernetes" { job } else { job.repeated() })
-    })
+    let reports =
+        entries.iter().filter_map(|entry| Some((entry.timestamp, StateReport::parse(&entry.line).ok()?)));
+    Job::new(reports).map(Job::repeated)
 }
 
 /// Reads the rows of the accounting that `runs` may need.

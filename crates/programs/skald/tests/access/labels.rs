@@ -330,13 +330,13 @@ fn events_quote_only_what_the_reader_may_see() {
     let time = now() - 20 * SECOND;
     let stream =
         |labels: Value, line: &str| json!({ "stream": labels, "values": [[time.to_string(), line]] });
-    let facts = json!({ "job": "1", "state": "FAILED", "nodes": "gpu1" }).to_string();
+    let report = json!({ "id": "1", "platform": "Slurm", "state": "failed", "nodes": "gpu1" }).to_string();
     let streams = [
         stream(
             json!({ "host": "gpu1" }),
             &format!("NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name={CANARY}, GPU has fallen off the bus."),
         ),
-        stream(json!({ "ns": "a", "job_id": "1", "stream": "scheduler" }), &facts),
+        stream(json!({ "ns": "a", "job_id": "1", "stream": "run_state" }), &report),
         stream(json!({ "ns": "a", "job_id": "1" }), "RuntimeError: CUDA error: unspecified launch failure"),
         // A run of which the reader sees a part, and one that is hidden.
         stream(json!({ "ns": "b", "app": "web", "job_id": "2" }), "step=1"),

@@ -513,14 +513,13 @@ fn a_node_that_fails_the_jobs_of_many_is_reported() {
     let mut streams = Vec::new();
     for job in 0..48 {
         let is_on_bad_node = job % 8 == 0;
-        // These are the facts that release 0.3 stored.
-        let facts = json!({
-            "job": job.to_string(), "owner": format!("user{}", job / 8), "nodes": format!("gpu{}", job % 8),
-            "state": if is_on_bad_node { "FAILED" } else { "COMPLETED" },
+        let report = json!({
+            "id": job.to_string(), "platform": "Slurm", "owner": format!("user{}", job / 8), "nodes": format!("gpu{}", job % 8),
+            "state": if is_on_bad_node { "failed" } else { "succeeded" },
             "start_second": end / SECOND - 600, "end_second": end / SECOND,
         });
-        let labels = json!({"job": "slurm", "job_id": job.to_string(), "stream": "scheduler"});
-        streams.push(json!({"stream": labels, "values": [[(end + job).to_string(), facts.to_string()]]}));
+        let labels = json!({"job": "slurm", "job_id": job.to_string(), "stream": "run_state"});
+        streams.push(json!({"stream": labels, "values": [[(end + job).to_string(), report.to_string()]]}));
     }
     let body = json!({ "streams": streams }).to_string();
     assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
