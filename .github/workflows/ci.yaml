@@ -14,10 +14,12 @@ concurrency:
 
 jobs:
   linux:
+    name: ${{ matrix.suite }}
     strategy:
       fail-fast: false
       matrix:
-        suite: [default, slow]
+        # The first three together are what `.ci/run` does without an argument.
+        suite: [lints, cargo-tests, system-tests, slow]
     runs-on: ubuntu-24.04
     # .ci/run installs Debian packages.
     container:

@@ -1,7 +1,7 @@
 // Runs the end-to-end tests in test/*.test.mjs: the web UI in Chromium against temporary Skald servers.
 //
 // Usage: `node test/test.mjs BINARY [CHROMIUM] [NAME_FILTER]`. The filter is a substring of `FILE: TEST NAME`. With
-// SOURCES=1, tests the UI in src/ instead of the one embedded in the binary.
+// SOURCES=1, tests the UI in src/ instead of the one embedded in the binary. With CORE=1, runs only CORE_FILES.
 import { readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -10,6 +10,9 @@ import { chromium } from 'playwright-core'
 import { Server, expect, makeEntries, resetStart, tempDir } from './harness.mjs'
 
 const [executablePath = '/usr/bin/chromium', nameFilter = ''] = process.argv.slice(3)
+
+/** The tests that `.ci/run` has time for. `.ci/run slow` runs all. */
+const CORE_FILES = ['alerts', 'lines', 'runs', 'search', 'sso', 'tasks'].map((name) => `${name}.test.mjs`)
 
 /** Starts the server that the tests of one file share. */
 async function startSharedServer() {
@@ -59,7 +62,8 @@ async function runTest(name, test, server) {
   for (const other of Server.open) if (other !== server) await other.close()
 }
 
-const files = readdirSync(new URL('.', import.meta.url)).filter((file) => file.endsWith('.test.mjs'))
+const allFiles = readdirSync(new URL('.', import.meta.url)).filter((file) => file.endsWith('.test.mjs'))
+const files = process.env.CORE === '1' ? CORE_FILES : allFiles
 for (const file of files.sort()) {
   const tests = Object.entries((await import(`./${file}`)).default)
     .map(([name, test]) => [`${file.split('.')[0]}: ${name}`, test])
