@@ -93,10 +93,16 @@ paths:
       requestBody: {required: true, description: "An OTLP `ExportLogsServiceRequest`.", content: {application/grpc: {}}}
       responses:
         "200": {description: "An `ExportLogsServiceResponse`, or an error in `grpc-status`.", content: {application/grpc: {}}}
+  /insert/jsonline:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: {operationId: pushJsonLines, summary: "Push JSON objects, each stored verbatim as one log line", tags: [Ingestion],
+      x-access: write, requestBody: {$ref: "#/components/requestBodies/Documents"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /insert/lines:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"}]
     post: {operationId: pushLines, summary: "Push plain lines, timestamped on arrival", tags: [Ingestion], x-access: write,
-      requestBody: {$ref: "#/components/requestBodies/Lines"},
+      requestBody: {$ref: "#/components/requestBodies/Documents"},
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/status:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
@@ -113,6 +119,72 @@ paths:
       x-access: read, responses: {"200": {$ref: "#/components/responses/Rejections"}, default: {$ref: "#/components/responses/Error"}}}
     post: {operationId: listRejectionsPost, summary: "List why the distributors rejected pushes in the last hour (form)", tags: [Ingestion],
       x-access: read, responses: {"200": {$ref: "#/components/responses/Rejections"}, default: {$ref: "#/components/responses/Error"}}}
+  /elasticsearch/_bulk:
+    parameters: &bulkParameters [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post:
+      operationId: pushBulk
+      summary: Push documents in the Elasticsearch bulk format
+      tags: [Ingestion]
+      x-access: write
+      description: >-
+        Only the `index` and `create` actions are supported. `_index` becomes the `index` label. Invalid and throttled documents are
+        reported in their items; overload and server errors fail the whole request.
+      requestBody: {$ref: "#/components/requestBodies/Documents"}
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/ElasticsearchError"}}
+    put: &bulkAlias {summary: Alias of POST /elasticsearch/_bulk, tags: [Ingestion], x-access: write,
+      requestBody: {$ref: "#/components/requestBodies/Documents"},
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/ElasticsearchError"}}}
+  /_bulk: {parameters: *bulkParameters, post: *bulkAlias, put: *bulkAlias}
+  /elasticsearch/{index}/_bulk: &indexBulk
+    parameters: [{name: index, in: path, required: true, description: The default for `_index`., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *bulkAlias
+    put: *bulkAlias
+  /{index}/_bulk: *indexBulk
+  /elasticsearch/{index}/_doc: &document
+    parameters: [&documentIndex {name: index, in: path, required: true, description: The `index` label., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: &pushDocument {summary: Push one Elasticsearch document, tags: [Ingestion], x-access: write,
+      requestBody: {required: true, description: A JSON object., content: {application/json: {schema: {type: object}}}},
+      responses: {"201": {description: The document is stored., content: {application/json: {schema: {type: object}}}},
+        default: {$ref: "#/components/responses/ElasticsearchError"}}}
+  /elasticsearch/{index}/_doc/: *document
+  /{index}/_doc: *document
+  /{index}/_doc/: *document
+  /{index}/events: *document
+  /elasticsearch/{index}/{type}:
+    parameters: [*documentIndex, {name: type, in: path, required: true, description: Ignored., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *pushDocument
+  /elasticsearch/{index}/_doc/{id}: &documentWithId
+    parameters: [*documentIndex, {name: id, in: path, required: true, description: The structured metadata `_id`., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *pushDocument
+    put: *pushDocument
+  /elasticsearch/{index}/_create/{id}: *documentWithId
+  /{index}/_doc/{id}: *documentWithId
+  /{index}/_create/{id}: *documentWithId
+  /elasticsearch/_{api}: &elasticsearchProbes
+    parameters: [{name: api, in: path, required: true, description: "The rest of the path, such as `license` or `ilm/policy/logs`.",
+      schema: {type: string}}]
+    get: &elasticsearchProbe {summary: Respond to the startup requests of Elasticsearch shippers without any effect, tags: [Ingestion],
+      x-access: write, responses: {"200": {description: A fixed response., content: {application/json: {schema: {type: object}}}},
+        default: {$ref: "#/components/responses/ElasticsearchError"}}}
+    post: *elasticsearchProbe
+    put: *elasticsearchProbe
+  /_{api}: *elasticsearchProbes
+  /elasticsearch:
+    get: {operationId: getElasticsearchInfo, summary: Respond to the version check of Elasticsearch shippers, tags: [Ingestion],
+      x-access: write,
+      responses: {"200": {$ref: "#/components/responses/ElasticsearchInfo"}, default: {$ref: "#/components/responses/Error"}}}
+  /elasticsearch/:
+    get: {operationId: getElasticsearchInfoAlias, summary: Alias of /elasticsearch, tags: [Ingestion], x-access: write,
+      responses: {"200": {$ref: "#/components/responses/ElasticsearchInfo"}, default: {$ref: "#/components/responses/Error"}}}
   # Query
   /loki/api/v1/query_range:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
@@ -708,7 +780,7 @@ paths:
   # Web UI
   /:
     get: {operationId: getUi, summary: Get the web UI, tags: [Web UI], x-access: authenticated,
-      description: "Requires `text/html` in `Accept`. Other clients get 404.",
+      description: "Requires `text/html` in `Accept`. Elasticsearch clients get the response of `/elasticsearch`, and others get 404.",
       responses: {"200": {description: The HTML document., content: {text/html: {}}}, "304": {description: The ETag matches.},
         default: {$ref: "#/components/responses/Error"}}}
     post: {operationId: postRoot, summary: Always returns 404 (as Loki does), tags: [Web UI], x-access: authenticated,
@@ -886,6 +958,15 @@ components:
         `true` also states that the entries are old logs, of which nobody is notified. With `live`, they may be news.
       schema: {type: string, enum: ["true", "live"]}
     StaticLabels: {name: labels, in: query, description: 'Labels for every entry, such as `{app="api"}`.', schema: {type: string}}
+    LabelFields: {name: label_fields, in: query, description: "Comma-separated fields to use as labels. Alias: `_stream_fields`.",
+      schema: {type: string}}
+    TimeField:
+      name: time_field
+      in: query
+      description: >-
+        The dotted path of the timestamp field, which holds ISO 8601 or Unix time in s, ms, µs or ns. Documents without a readable one
+        are timestamped on arrival. Without this parameter, `timereported` is read too. Alias: `_time_field`.
+      schema: {type: string, default: "@timestamp"}
     Name: {name: name, in: path, required: true, schema: {type: string}}
     Namespace: {name: namespace, in: path, required: true, description: Encode a slash as `%2F` or `%252F`., schema: {type: string}}
     Group: {name: group, in: path, required: true, description: Encoded like the namespace., schema: {type: string}}
@@ -908,7 +989,7 @@ components:
       content:
         application/json: {schema: {type: object, properties: {streams: {type: array, items: {$ref: "#/components/schemas/LegacyStream"}}}}}
         application/x-protobuf: {}
-    Lines:
+    Documents:
       required: true
       description: Newline-delimited input, regardless of `Content-Type`. `Content-Encoding` may be `gzip`, `deflate` or `zstd`.
       content: {application/x-ndjson: {schema: {type: string}}, text/plain: {schema: {type: string}}}
@@ -1248,6 +1329,26 @@ components:
               invalid_entries: {type: integer, description: "Entries that will never be accepted, outside of the throttled streams."}
               invalid_bytes: {type: integer, description: The size of their lines and structured metadata.}
               throttled_streams: {type: array, items: {type: integer}, description: Indexes of the request's streams to send again later.}
+    Bulk:
+      description: "One item per action, in order. Its status is 201 if the document is stored, 400 if it is invalid, and 429 if throttled."
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {took: {type: integer}, errors: {type: boolean},
+              items: {type: array, items: {type: object, additionalProperties: {$ref: "#/components/schemas/BulkItem"}}}}
+    ElasticsearchError:
+      description: An error in Elasticsearch's format, or text if authentication fails.
+      content:
+        application/json: {schema: {type: object, properties: {error: {type: object}, status: {type: integer}}}}
+        text/plain: {}
+    ElasticsearchInfo:
+      description: A fixed Elasticsearch 8.9.0 banner.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {cluster_name: {type: string}, tagline: {type: string}, version: {$ref: "#/components/schemas/Labels"}}
     DeleteAccepted:
       description: The request is stored. Queries no longer return the matching entries.
       headers: {X-Delete-Request-ID: {description: "The ID of the new request. Under a label policy, there can be several, separated by commas.", schema: {type: string}}}
@@ -1473,6 +1574,10 @@ components:
         began: {$ref: "#/components/schemas/DateTime"}
         seconds: {type: number, description: The elapsed time.}
         entries: {type: integer, description: The number of entries streamed so far.}
+    BulkItem:
+      type: object
+      properties: {_index: {type: string}, status: {type: integer},
+        error: {type: object, properties: {type: {type: string}, reason: {type: string}}}}
     DeleteRequest:
       type: object
       description: Times are Unix seconds. `warning` is set if the archive may still hold matching entries.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use skald_model::time::TimestampExt;
+use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{EntryRef, Timestamp};
 
 /// The timestamp that Loki assigns to an entry without one: Go's zero time, 0001-01-01, which as 64-bit
@@ -27,6 +27,8 @@ pub fn is_missing(entry: &EntryRef) -> bool {
 pub struct ArrivalClock {
     /// The first timestamp that has not been issued.
     next: AtomicI64,
+    /// Counts the calls of [`Self::make_distinct`].
+    calls: AtomicI64,
 }
 
 impl ArrivalClock {
@@ -40,6 +42,13 @@ impl ArrivalClock {
             Some(first.saturating_add_unsigned(count as u64))
         });
         first
+    }
+
+    /// Adds to `time`, which has whole seconds or microseconds, some nanoseconds that differ from call to call.
+    /// Equal lines of different requests then stay distinct.
+    pub(crate) fn make_distinct(&self, time: Timestamp) -> Timestamp {
+        let range = if time % SECOND == 0 { 1_000_000 } else { 1000 };
+        time.saturating_add(self.calls.fetch_add(1, Ordering::Relaxed).rem_euclid(range))
     }
 
     /// Gives the entries without a timestamp strictly increasing ones.
@@ -59,8 +68,6 @@ impl ArrivalClock {
 
 #[cfg(test)]
 mod tests {
-    use skald_model::time::SECOND;
-
     use super::*;
 
     #[test]

@@ -85,6 +85,11 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Checks that only whitespace remains.
+    pub(crate) fn expect_end(&mut self) -> Result<(), SyntaxError> {
+        if self.peek().is_some() { Err(self.error("end of input")) } else { Ok(()) }
+    }
+
     /// Consumes the colon after a key.
     pub(crate) fn expect_colon(&mut self) -> Result<(), SyntaxError> {
         self.expect_byte(b':', "a colon")

@@ -1,7 +1,7 @@
 //! Decoders for every input that Skald accepts. The server, the collector and the command line share them, so an input
 //! yields the same entries wherever it arrives.
 //!
-//! - Requests: [`loki`] pushes, [`otlp`] exports, and plain [`text`].
+//! - Requests: [`loki`] pushes, [`otlp`] exports, plain [`text`], and [`documents`] (Elasticsearch and JSON lines).
 //! - Byte streams: [`compression`], [`lines`], [`syslog`], [`utf16`], and the repair of [`utf8`] and [`surrogates`].
 //! - Timestamps: issued on [`arrival`], and made distinct by [`ties`].
 //! - The [level](detected_level) of each entry, as [`skald_records`] reads it.
@@ -18,6 +18,7 @@ pub mod budget;
 pub mod compression;
 pub mod csv;
 pub mod detected_level;
+pub mod documents;
 mod json;
 pub mod lines;
 pub mod loki;

@@ -12,7 +12,7 @@ pub use self::assembler::{Line, LineAssembler};
 use crate::utf8;
 
 /// Yields the range of each line of a complete text, without its LF or CRLF. The last line needs no terminator.
-pub fn ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+pub fn ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone {
     let mut start = 0;
     std::iter::from_fn(move || {
         let rest = text.get(start..).filter(|rest| !rest.is_empty())?;

@@ -11,9 +11,9 @@ use skald_model::{Error, Kind, Push};
 
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
 use crate::compression::snappy;
-use crate::ties;
 use crate::utf8::strip_bom;
 use crate::utf16;
+use crate::{arrival, ties};
 
 pub use self::json::ApiVersion;
 pub use self::malformed::MalformedRecords;
@@ -123,7 +123,7 @@ impl Decoder {
             let entries = &decoded.push.entries;
             // The decoder worked on a copy of the budget, so its buffers have yet to be deducted here.
             budget.try_reserve(entries.body.len() + entries.metadata.len())?;
-            ties::separate_repetitions(&mut decoded.push, budget)?;
+            ties::separate_repetitions(&mut decoded.push, arrival::is_missing, budget)?;
         }
         Ok(decoded)
     }

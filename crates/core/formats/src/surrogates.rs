@@ -17,7 +17,7 @@ pub fn replace_lone_surrogates(json: &[u8]) -> Cow<'_, [u8]> {
 const ESCAPE_BYTES: usize = 6;
 
 /// Yields the offset of each escape of a UTF-16 surrogate that is not part of a pair.
-fn lone_surrogates(json: &[u8]) -> impl Iterator<Item = usize> {
+pub(crate) fn lone_surrogates(json: &[u8]) -> impl Iterator<Item = usize> {
     let mut offset = 0;
     std::iter::from_fn(move || {
         loop {

@@ -71,8 +71,12 @@ pub fn parse_labels(text: &str, limits: &Limits) -> Result<Labels, Error> {
     let labels = parse_pushed_labels(text, usize::MAX)
         .map_err(|e| Error::invalid(format!("couldn't parse labels: {e}")))?;
 
-    // These labels apply to every entry, so reject the request before decoding it.
-    let count = labels.len();
+    check_label_count(labels.len(), limits)?;
+    Ok(labels)
+}
+
+/// Checks the number of labels that a request gives to every entry, so that it is rejected before it is decoded.
+pub(crate) fn check_label_count(count: usize, limits: &Limits) -> Result<(), Error> {
     let limit = limits.max_label_names_per_series;
     if count > limit {
         return Err(Error::invalid(format!(
@@ -80,11 +84,11 @@ pub fn parse_labels(text: &str, limits: &Limits) -> Result<Labels, Error> {
              limits_config.max_label_names_per_series)"
         )));
     }
-    Ok(labels)
+    Ok(())
 }
 
 /// Converts UTF-16, or replaces each byte of invalid UTF-8.
-fn repair(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
+pub(crate) fn repair(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
     if simdutf8::basic::from_utf8(&body).is_ok() {
         return Ok(body);
     }

@@ -25,16 +25,19 @@ use skald_model::batch::Entries;
 use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::arrival::is_missing;
 use crate::budget::{BudgetExceeded, DecodeBudget};
 
-/// Adds nanoseconds to entries, so that none duplicates another of `push`. Skips those without a timestamp.
+/// Adds nanoseconds to entries, so that none duplicates another of `push`. Skips those that satisfy `is_exempt`.
 ///
 /// Timestamps change only from a repetition on, and only as far as needed to keep the order. Entries keep their indexes.
 ///
 /// # Errors
 /// Fails if `budget` does not cover the temporary memory.
-pub fn separate_repetitions(push: &mut Push, mut budget: DecodeBudget) -> Result<(), BudgetExceeded> {
+pub fn separate_repetitions(
+    push: &mut Push,
+    is_exempt: fn(&EntryRef) -> bool,
+    mut budget: DecodeBudget,
+) -> Result<(), BudgetExceeded> {
     // Group the streams by labels, because some clients send each entry as a separate stream with the same labels.
     let mut streams = Vec::new();
     budget.reserve_capacity(&mut streams, push.streams.len())?;
@@ -53,7 +56,7 @@ pub fn separate_repetitions(push: &mut Push, mut budget: DecodeBudget) -> Result
 
         order.clear();
         budget.reserve_capacity(&mut order, indexes.clone().count())?;
-        order.extend(indexes.filter(|index| !is_missing(&refs[*index])));
+        order.extend(indexes.filter(|index| !is_exempt(&refs[*index])));
         order.sort_unstable_by_key(|index| (refs[*index].timestamp, *index));
         separate_in_stream(&order, &mut refs, &push.entries, budget)?;
     }
@@ -268,7 +271,7 @@ mod tests {
                 push.streams.push(PushStream { labels: PushLabels::Text(vec![stream].into()), entries: index..index + 1 });
                 push.entries.refs.push(EntryRef { timestamp, line_start, line_len: 1, metadata_start: 0, metadata_len: 0 });
             }
-            separate_repetitions(&mut push, DecodeBudget::default()).unwrap();
+            separate_repetitions(&mut push, |_| false, DecodeBudget::default()).unwrap();
 
             let output: HashSet<_> =
                 input.iter().zip(&push.entries.refs).map(|(sent, entry)| (sent.0, entry.timestamp, entry.line_start)).collect();

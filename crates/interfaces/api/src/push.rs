@@ -5,6 +5,8 @@
 //! pool.
 
 mod decompress;
+pub(crate) mod documents;
+pub(crate) mod elasticsearch;
 pub(crate) mod loki;
 pub mod otlp;
 pub(crate) mod rejections;

@@ -192,6 +192,8 @@ impl Builder {
 
         if deps.config.ui_enabled && deps.frontend.is_some() {
             self.add_routes(routes::ui_routes(), &UiState::new(&deps.config.path_prefix)?);
+        } else {
+            self.add_routes(routes::root_routes(), &());
         }
 
         if let Some(sign_in) = SignIn::new(self.auth.as_deref(), &self.shared.config) {
@@ -348,8 +350,8 @@ fn body_budget(deps: &ApiDeps, kind: BodyKind, capacity: usize) -> prometheus::R
 /// Returns the 404 error. If the request looks like a misdirected push, the error lists the push endpoints and a
 /// warning is logged, because some shippers ignore a 404.
 fn not_found(method: &http::Method, path: &str, throttle: &LogThrottle) -> ApiError {
-    const REMEDY: &str = "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP) and /insert/lines (plain or JSON \
-                          lines), but not through Elasticsearch's APIs";
+    const REMEDY: &str = "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP), /insert/lines, /insert/jsonline, \
+                          /_bulk and /INDEX/_doc";
 
     let mut error = ApiError::not_found();
     let is_loki_path = path.starts_with("/loki/api/") || path.starts_with("/api/prom/");

@@ -27,6 +27,7 @@ use crate::handlers::{
 };
 use crate::health::{self, Inspector};
 use crate::push;
+use crate::push::elasticsearch;
 use crate::push::state::PushState;
 use crate::request::context::{Handler, RequestContext};
 use crate::request::form::MCP_PATH;
@@ -54,6 +55,7 @@ pub fn tables() -> Vec<Vec<Route>> {
         without_handlers(&cluster_routes()),
         without_handlers(&ui_routes()),
         without_handlers(&sign_in_routes()),
+        without_handlers(&root_routes()),
     ]
 }
 
@@ -81,6 +83,26 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, POST, push::otlp::DEFAULT_HTTP_PATH, push::otlp::export_http),
         route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
         route(Write, POST, "/insert/lines", push::text::push_lines),
+        route(Write, POST, "/insert/jsonline", push::documents::push_json_lines),
+        route(Write, POST.or(PUT), "/elasticsearch/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST, "/elasticsearch/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/{type}", elasticsearch::push_document),
+        // rsyslog's default type. Accepting any type here would store every request to a mistyped URL.
+        route(Write, POST, "/{index}/events", elasticsearch::push_document),
+        route(Write, GET, "/elasticsearch", elasticsearch::info),
+        route(Write, GET, "/elasticsearch/", elasticsearch::info),
+        route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),
+        route(Write, GET.or(POST).or(PUT), "/_{*api}", elasticsearch::probe),
     ]
 }
 
@@ -225,6 +247,11 @@ pub(crate) fn sign_in_routes() -> Vec<RouteEntry<SignIn>> {
     ]
 }
 
+/// Replaces [`ui_routes`] on a process without the web UI.
+pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
+    vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
+}
+
 /// A route and its handler, which takes the state `S`.
 pub(crate) struct RouteEntry<S> {
     pub(crate) route: Route,
@@ -313,6 +340,7 @@ mod tests {
         for (path, name) in [
             ("/loki/api/v1/label/{name}/values", "loki_api_v1_label_name_values"),
             ("/loki/api/v1/drilldown-limits", "loki_api_v1_drilldown_limits"),
+            ("/elasticsearch/_bulk", "elasticsearch_bulk"),
             ("/", "root"),
         ] {
             let route = Route::new(Open, GET, path);

@@ -29,7 +29,7 @@ const LINES: [(&[u8], &str); 5] = [
 
 const CONTENT_ENCODINGS: [&str; 6] = ["identity", "gzip", "deflate", "zlib", "zstd", "lz4"];
 /// The formats that are recognized without a header.
-const FILE_FORMATS: [&str; 5] = ["identity", "gzip", "zstd", "lz4", "bzip2"];
+const FILE_FORMATS: [&str; 6] = ["identity", "gzip", "zstd", "lz4", "bzip2", "zip"];
 
 /// Compresses `input`, in two members if the format allows that.
 fn compress(format: &str, input: &[u8]) -> Vec<u8> {
@@ -50,11 +50,28 @@ fn compress_member(format: &str, input: &[u8]) -> Vec<u8> {
             encoder.write_all(input).unwrap();
             return encoder.finish().unwrap();
         }
+        "zip" => return zip(input),
         _ => Box::new(input),
     };
     let mut out = Vec::new();
     encoder.read_to_end(&mut out).unwrap();
     out
+}
+
+/// Returns an archive whose only file is stored without compression.
+fn zip(input: &[u8]) -> Vec<u8> {
+    let mut crc = flate2::Crc::new();
+    crc.update(input);
+    let size = (input.len() as u32).to_le_bytes();
+    // What both headers have: version, flags, method, time, checksum, sizes, and the lengths of name and extra field.
+    let fields =
+        [&[20, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], &crc.sum().to_le_bytes(), &size, &size, &[1, 0, 0, 0]]
+            .concat();
+
+    let member = [&b"PK\x03\x04"[..], &fields, b"a", input].concat();
+    let directory = [&b"PK\x01\x02\x14\0"[..], &fields, &[0; 14], b"a"].concat();
+    let place = [directory.len(), member.len()].map(|len| (len as u32).to_le_bytes()).concat();
+    [&member[..], &directory, b"PK\x05\x06\0\0\0\0\x01\0\x01\0", &place, b"\0\0"].concat()
 }
 
 /// A server and a collector that sends to it. The label `via` names the receiver.
@@ -232,6 +249,27 @@ fn text_yields_the_same_entries() {
 }
 
 #[test]
+fn a_directory_yields_only_the_zip_archives_of_single_logs() {
+    let (dir, server) = Server::start_temp(&[]);
+    let logs = dir.path().join("logs");
+    fs::create_dir(&logs).unwrap();
+    fs::write(logs.join("app.1.zip"), zip(b"rotated\n")).unwrap();
+    fs::write(
+        logs.join("project.zip"),
+        include_bytes!("../../../core/formats/src/compression/testdata/stored.zip"),
+    )
+    .unwrap();
+
+    let output = skald(&["push", "--addr", &format!("http://{}", server.address()), "-l", "app=a"])
+        .arg(logs)
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && errors.contains("project.zip"), "{errors}");
+    assert_eq!(lines(&server, r#"{app="a"}"#), ["rotated"]);
+}
+
+#[test]
 fn syslog_yields_the_same_entries_with_level_and_local_time() {
     let stack = Stack::start();
     let local_time =
@@ -256,15 +294,24 @@ fn syslog_yields_the_same_entries_with_level_and_local_time() {
 }
 
 #[test]
-fn zip_archive_is_refused_by_name() {
+fn documents_and_otlp_yield_the_same_entries() {
     let (_dir, server) = Server::start_temp(&[]);
-    let (status, text) = server.post("/insert/lines", "application/zip", "PK\x03\x04 and more");
-    assert!(status == 400 && text.contains("ZIP files are not supported"), "{status} {text}");
-}
+    let documents = fill(&json!({"m": "@"}));
+    let paths = ["/one/_doc", "/one/events", "/one/_doc/7", "/one/_create/8", "/elasticsearch/one/log"];
+    for (path, document) in paths.into_iter().zip(&documents) {
+        post(server.address(), path, "gzip", &compress("gzip", document));
+    }
+    let items = documents.map(|document| [&b"{\"index\":{}}\n"[..], &document].concat());
+    post(server.address(), "/bulk/_bulk", "identity", &items.join(&b'\n'));
+    for query in [r#"{index="one"}"#, r#"{index="bulk"}"#] {
+        assert_eq!(
+            lines(&server, query),
+            LINES.map(|(_, stored)| format!(r#"{{"m":"{stored}"}}"#)),
+            "{query}"
+        );
+    }
+    assert_eq!(server.post("/one/_doc", "application/json", "[]").0, 400);
 
-#[test]
-fn otlp_yields_the_same_entries() {
-    let (_dir, server) = Server::start_temp(&[]);
     let records = fill(&json!({"timeUnixNano": now() - SECOND, "body": {"stringValue": "@"}})).join(&b',');
     let export = [&br#"{"resourceLogs":[{"scopeLogs":[{"logRecords":["#[..], &records, b"]}]}]}"].concat();
     post(server.address(), "/v1/logs", "identity", &export);

@@ -120,6 +120,18 @@ fn invalid_pushes() -> Vec<(String, String)> {
     let mut pushes = Vec::from_iter(loki.map(|body| (PUSH.to_owned(), body)));
     pushes.extend(otlp.map(|body| ("/otlp/v1/logs".to_owned(), body)));
     pushes.push((format!("/insert/lines?labels={}", url_encode(&format!("{{app={token}"))), "a".to_owned()));
+
+    let old = json!({"@timestamp": 1, "app": token}).to_string();
+    let cut = format!(r#"{{"app": "{token}"#);
+    let bad_labels = format!("labels={}", url_encode(&format!("{{app={token}")));
+    for (parameters, document) in [("label_fields=app", &old), ("", &cut), (&bad_labels, &old)] {
+        for path in ["/insert/jsonline", "/logs/_doc", "/elasticsearch/logs/_create/1"] {
+            pushes.push((format!("{path}?{parameters}"), document.clone()));
+        }
+        pushes.push((format!("/_bulk?{parameters}"), format!("{{\"create\":{{}}}}\n{document}\n")));
+    }
+    pushes.push((format!("/{token}/_doc"), old));
+    pushes.push((format!("/_{token}"), "a".to_owned()));
     pushes.push((format!("/{token}"), "a".to_owned()));
     pushes
 }
@@ -132,7 +144,8 @@ fn no_error_text_or_metric_has_a_credential() {
     let check = |path: &str, headers: &[(&str, &str)], body: &str| {
         let response = server.send("POST", path, &[headers, &[("User-Agent", &agent)]].concat(), Some(body));
         let text = String::from_utf8_lossy(&response.body);
-        assert!(response.status >= 400 || text.contains("errorMessage"), "{path} has accepted {body:.200}");
+        let is_partial = text.contains("errorMessage") || text.contains(r#""errors":true"#);
+        assert!(response.status >= 400 || is_partial, "{path} has accepted {body:.200}");
         assert_no_secret("a response", &text);
         assert_no_secret("the rejections", &server.get("/api/v1/rejections").1);
     };
@@ -146,7 +159,9 @@ fn no_error_text_or_metric_has_a_credential() {
         );
     }
     for header in ["Content-Type", "Content-Encoding"] {
-        check(PUSH, &[(header, &token)], "a");
+        for path in [PUSH, "/_bulk"] {
+            check(path, &[(header, &token)], "a");
+        }
     }
 
     push_failed_run(&server);

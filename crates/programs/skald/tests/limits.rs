@@ -259,15 +259,54 @@ overrides:
 }
 
 #[test]
-fn stores_repeated_lines() {
-    let (_dir, server) = start("", "");
+fn stores_repeated_lines_and_reports_each_bulk_item() {
+    let (_dir, server) = start("", "overrides: {a: {max_global_streams_per_user: 2}}");
     let lines = "/insert/lines?labels=%7Bapp%3D%22l%22%7D";
     for _ in 0..2 {
         assert_eq!(server.tenant_request("a", lines, Some("retrying\nretrying\n\n")).0, 204);
     }
+    let item = |index: &str, message: &str| {
+        format!(
+            "{}\n{}\n",
+            json!({"create": {"_index": index}}),
+            json!({"@timestamp": now() / 1_000_000_000, "m": message})
+        )
+    };
+    let bulk = [item("a", "x").repeat(2), item("a", &"x".repeat(300_000)), item("b", "x")].concat();
+    for _ in 0..2 {
+        let response: Value =
+            serde_json::from_str(&server.tenant_request("a", "/_bulk", Some(&bulk)).1).unwrap();
+        assert_eq!(
+            [0, 1, 2, 3].map(|i| response["items"][i]["create"]["status"].clone()),
+            [201, 201, 400, 429]
+        );
+    }
     let count =
         |selector: &str| instant_query(&server, "a", &format!("sum(count_over_time({selector}[5m]))"));
     assert_eq!(count(r#"{app="l"}"#)[0].1, "6");
+    assert_eq!(count(r#"{index="a"}"#)[0].1, "2");
+}
+
+#[test]
+fn ingests_elasticsearch_bulk_and_line_formats() {
+    let (_dir, server) = start("", "");
+    let bulk = "{\"create\":{\"_index\":\"web\"}}\n{\"message\":\"hello\",\"status\":500}\n";
+    let (status, body, _) = server.tenant_request("a", "/elasticsearch/_bulk", Some(bulk));
+    assert_eq!(status, 200, "{body}");
+    assert!(body.contains(r#""errors":false"#) && body.contains(r#""status":201"#), "{body}");
+    let response = server.tenant_request("a", "/insert/lines?labels=%7Bapp%3D%22l%22%7D", Some("one\ntwo\n"));
+    assert_eq!(response.0, 204);
+    let response =
+        server.tenant_request("a", "/insert/jsonline?label_fields=app", Some("{\"app\":\"j\",\"n\":1}"));
+    assert_eq!(response.0, 204);
+    let count =
+        |selector: &str| instant_query(&server, "a", &format!("sum(count_over_time({selector}[5m]))"));
+    let expected = |n: &str| vec![("{}".to_owned(), n.to_owned())];
+    assert_eq!(count(r#"{index="web"} | json | status = 500 "#), expected("1"));
+    assert_eq!(count(r#"{app="l"}"#), expected("2"));
+    assert_eq!(count(r#"{app="j"} | json | n = 1 "#), expected("1"));
+    assert_eq!(server.tenant_request("a", "/_bulk", Some("x")).0, 400);
+    assert_eq!(server.get("/elasticsearch").0, 200);
 }
 
 #[test]

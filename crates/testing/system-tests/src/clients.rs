@@ -56,7 +56,7 @@ struct ClientCase {
     metadata: &'static [(&'static str, &'static str)],
 }
 
-const CLIENTS: [ClientCase; 7] = [
+const CLIENTS: [ClientCase; 8] = [
     ClientCase {
         name: "python-logging-loki (JSON)",
         language: Language::Python,
@@ -64,6 +64,15 @@ const CLIENTS: [ClientCase; 7] = [
         arguments: &[],
         selector: r#"{app="python-logging-loki"}"#,
         labels: &[("severity", "warning"), ("logger", "clients"), ("team", "a b")],
+        metadata: &[],
+    },
+    ClientCase {
+        name: "Elasticsearch client for Python (bulk, documents, gzip)",
+        language: Language::Python,
+        script: "elasticsearch_bulk.py",
+        arguments: &[],
+        selector: r#"{index="elasticsearch-python"}"#,
+        labels: &[],
         metadata: &[],
     },
     ClientCase {

@@ -8,6 +8,7 @@ use skald_model::Error;
 
 use super::decoder::{Decoder, lz4_decoder_bytes};
 use super::format::Compression;
+use super::zip::ZipDecoder;
 use crate::budget::SizeLimit;
 
 /// Maximum output of one step, in bytes.
@@ -30,6 +31,7 @@ pub struct Decompressor {
     decoder: Box<Decoder<Reader<Bytes>>>,
     /// Memory usage of `decoder`, in bytes.
     decoder_bytes: usize,
+    is_zip: bool,
     limit: SizeLimit,
     out: Vec<u8>,
     /// Number of bytes written to `out`.
@@ -65,6 +67,7 @@ impl Decompressor {
                 window_bytes
             }
             Compression::Bzip2 => BZIP2_DECODER_BYTES,
+            Compression::Zip => ZIP_DECODER_BYTES,
         };
 
         // A declared size is untrusted. With one extra byte, the step that reads all of the expected output can
@@ -72,9 +75,21 @@ impl Decompressor {
         let expected_bytes = expected_bytes.min(body.len().saturating_mul(MAX_TRUSTED_RATIO));
         let capacity = (expected_bytes + 1).clamp(MIN_CAPACITY, max_capacity(limit));
 
-        let decoder = Decoder::with_max_window(body.reader(), compression, window_bytes)
-            .map_err(|error| Error::internal(format!("failed to create a decoder: {error}")))?;
-        Ok(Self { decoder: Box::new(decoder), decoder_bytes, limit, out: Vec::new(), len: 0, capacity })
+        let decoder = match compression {
+            Compression::Zip => Decoder::for_zip(ZipDecoder::from_bytes(body)),
+            _ => Decoder::with_max_window(body.reader(), compression, window_bytes)
+                .map_err(|error| Error::internal(format!("failed to create a decoder: {error}")))?,
+        };
+        let is_zip = compression == Compression::Zip;
+        Ok(Self {
+            decoder: Box::new(decoder),
+            decoder_bytes,
+            is_zip,
+            limit,
+            out: Vec::new(),
+            len: 0,
+            capacity,
+        })
     }
 
     /// Runs all steps, and returns the output.
@@ -110,7 +125,7 @@ impl Decompressor {
                 Ok(n) => self.len += n,
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
                 // Matches Loki, whose JSON decoder sees empty input in this case.
-                Err(e) if self.len == 0 && e.kind() != std::io::ErrorKind::InvalidData => {
+                Err(e) if self.len == 0 && e.kind() != std::io::ErrorKind::InvalidData && !self.is_zip => {
                     return Err(Error::invalid("EOF"));
                 }
                 Err(e) => return Err(Error::invalid(format!("corrupt compressed body: {e}"))),
@@ -165,6 +180,8 @@ const DEFLATE_DECODER_BYTES: usize = 64 << 10;
 const ZSTD_DECODER_BYTES: usize = 384 << 10;
 /// Memory usage of a bzip2 decoder with the largest blocks, in bytes.
 const BZIP2_DECODER_BYTES: usize = 4 << 20;
+/// Memory usage of a ZIP decoder with its part of the directory, in bytes.
+const ZIP_DECODER_BYTES: usize = 1 << 20;
 
 /// Checks the header's magic number and method. The messages are those of Go's `gzip`.
 fn check_gzip_header(body: &[u8]) -> Result<(), Error> {

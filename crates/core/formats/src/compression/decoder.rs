@@ -7,6 +7,7 @@ use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use lz4_flex::frame::FrameDecoder;
 
 use super::format::Compression;
+use super::zip::ZipDecoder;
 
 /// The smallest window of libzstd, and its default maximum, in bytes.
 const MIN_ZSTD_WINDOW: usize = 1 << 10;
@@ -22,15 +23,20 @@ enum Inner<R: BufRead> {
     Zstd(zstd::Decoder<'static, R>),
     Lz4(Lz4Frames<R>),
     Bzip2(MultiBzDecoder<R>),
+    Zip(Box<ZipDecoder>),
 }
 
 impl<R: BufRead> Decoder<R> {
-    /// Creates a decoder.
+    /// Creates a decoder. It copies a ZIP archive to memory; [`ZipDecoder::from_file`] does not.
     ///
     /// # Errors
-    /// Fails if the start of `input` cannot be read.
+    /// Fails if the start of `input` cannot be read, or a ZIP archive is too large for that.
     pub fn new(input: R, compression: Compression) -> io::Result<Self> {
         Self::with_max_window(input, compression, MAX_ZSTD_WINDOW)
+    }
+
+    pub(super) fn for_zip(decoder: ZipDecoder) -> Self {
+        Self(Inner::Zip(Box::new(decoder)))
     }
 
     /// Like [`Self::new`], but rejects Zstandard and LZ4 frames that need more than about `window_bytes`.
@@ -58,6 +64,7 @@ impl<R: BufRead> Decoder<R> {
                 Inner::Lz4(Lz4Frames { max_bytes: window_bytes, frame: Some(FrameDecoder::new(input)) })
             }
             Compression::Bzip2 => Inner::Bzip2(MultiBzDecoder::new(input)),
+            Compression::Zip => Inner::Zip(Box::new(ZipDecoder::from_stream(input)?)),
         };
         Ok(Self(inner))
     }
@@ -76,6 +83,7 @@ impl<R: BufRead> Read for Decoder<R> {
             Inner::Zstd(decoder) => decoder.read(buffer),
             Inner::Lz4(decoder) => decoder.read(buffer),
             Inner::Bzip2(decoder) => decoder.read(buffer),
+            Inner::Zip(decoder) => decoder.read(buffer),
         }
     }
 }

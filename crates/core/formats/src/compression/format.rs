@@ -20,6 +20,8 @@ pub enum Compression {
     Lz4,
     /// bzip2.
     Bzip2,
+    /// A ZIP archive. Its content is the concatenation of its text files.
+    Zip,
 }
 
 /// The input is an archive or is compressed, in a format that Skald cannot read.
@@ -41,7 +43,7 @@ const SIGNATURES: [(&[u8], Result<Compression, UnsupportedFormat>); 10] = [
     (b"\x50\x2a\x4d\x18", Ok(Compression::Zstd)),
     (b"\x04\x22\x4d\x18", Ok(Compression::Lz4)),
     (b"BZh", Ok(Compression::Bzip2)),
-    (b"PK\x03\x04", Err(UnsupportedFormat("ZIP"))),
+    (b"PK\x03\x04", Ok(Compression::Zip)),
     (b"\xfd7zXZ\0", Err(UnsupportedFormat("xz"))),
     (b"\x1f\x9d", Err(UnsupportedFormat("compress (.Z)"))),
     (b"7z\xbc\xaf\x27\x1c", Err(UnsupportedFormat("7z"))),
@@ -57,6 +59,11 @@ impl Compression {
         // A tar header has its signature at offset 257, after the NUL padding of the previous field.
         if matches!(head.get(256..263), Some(b"\0ustar\0" | b"\0ustar ")) {
             return Err(UnsupportedFormat("tar"));
+        }
+
+        // The lowest bit of the flags of a ZIP member, which follow its signature and a version.
+        if matches!(head, [b'P', b'K', 3, 4, _, _, flags, ..] if flags & 1 == 1) {
+            return Err(UnsupportedFormat("encrypted ZIP"));
         }
 
         let format = SIGNATURES.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, format)| *format);

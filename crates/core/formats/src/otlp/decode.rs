@@ -23,7 +23,7 @@ use super::json;
 use super::response::PartialSuccess;
 use super::rules::OtlpRules;
 use super::value::{Attribute, TextWriter, Value, for_each_element, repair};
-use crate::arrival::NO_TIMESTAMP;
+use crate::arrival::{NO_TIMESTAMP, is_missing};
 use crate::budget::{BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes};
 use crate::metadata::{Level, MetadataPacker, MetadataSpan};
 use crate::protobuf::{ProtobufError, WireValue, for_each_field};
@@ -451,7 +451,7 @@ impl Decoder<'_> {
 
         if rules.decoding == PushDecoding::Tolerant {
             // Keep equal records from being deduplicated. Those without a time get distinct timestamps later.
-            separate_repetitions(&mut push, budget)?;
+            separate_repetitions(&mut push, is_missing, budget)?;
         }
         Ok(Decoded { push, partial, has_records })
     }

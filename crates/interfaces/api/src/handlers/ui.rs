@@ -1,7 +1,7 @@
 //! Serves the web UI: static assets built from `ui/` and embedded in the binary.
 //!
 //! The web UI is an ordinary API client, so this module runs no queries. `GET /` serves it only to clients
-//! that accept HTML. Others get 404 as they do from Loki.
+//! that accept HTML. Others, except for Elasticsearch clients, get 404 as they do from Loki.
 
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
@@ -22,6 +22,7 @@ use skald_http::response::json_response;
 use skald_logql::{Dialect, Expr, canonical, parse_with_budget};
 use skald_regex::RegexBudget;
 
+use crate::push::elasticsearch;
 use crate::request::context::RequestContext;
 
 /// Restricts the web UI to same-origin requests and scripts, and forbids embedding it in frames.
@@ -80,7 +81,7 @@ pub(crate) async fn root(UiState(index): UiState, request: RequestContext) -> Ha
     if accepts_html(&request.parts.headers) && matches!(request.parts.method, Method::GET | Method::HEAD) {
         Ok(index.respond(&request.parts.headers))
     } else {
-        Err(ApiError::not_found())
+        Ok(elasticsearch::root((), request).await)
     }
 }
 

@@ -206,7 +206,8 @@ impl Notes {
         let Some(ErrorMessage(message)) = response.extensions().get() else { return };
         let status = response.status();
         let mut notes = self.0.lock();
-        if notes.is_empty() || status.is_server_error() {
+        // Elasticsearch clients probe for APIs.
+        if status != StatusCode::NOT_FOUND && (notes.is_empty() || status.is_server_error()) {
             let (reason, note) = classify(status, message);
             notes.entry(reason).or_insert(note);
         }

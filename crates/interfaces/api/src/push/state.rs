@@ -17,6 +17,9 @@ use super::rejections;
 use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::request::context::RequestContext;
 
+/// Added to the estimate of a decoder's memory, for what does not depend on the size of the body.
+pub(super) const DECODE_OVERHEAD_BYTES: usize = 4096;
+
 /// Shared state of the push handlers.
 #[derive(Clone)]
 pub(crate) struct PushState {
@@ -29,7 +32,7 @@ pub(crate) struct PushState {
     pub(crate) otlp_rules: Arc<RuleCache>,
 }
 
-/// A body as it was received, and the reservation that accounts for it.
+/// A body that is not yet decoded, and the reservation that accounts for it.
 pub(super) struct RawBody {
     pub(super) body: Bytes,
     pub(super) reservation: BodyReservation,
@@ -44,6 +47,14 @@ impl PushState {
             setting: Some("distributor.max_recv_msg_size"),
         };
         let body = reservation.read_body(&request.parts.headers, request.take_body(), limit).await?;
+        Ok(RawBody { body, reservation })
+    }
+
+    /// Reads the body, and decompresses it as its headers or its first bytes say.
+    pub(super) async fn read_decompressed(&self, request: &RequestContext) -> Result<RawBody, Error> {
+        let RawBody { body, mut reservation } = self.read_body(request).await?;
+        let compression = Compression::for_request(&request.parts.headers, &body)?;
+        let body = self.decompress(&mut reservation, body, compression).await?;
         Ok(RawBody { body, reservation })
     }
 

@@ -1,26 +1,24 @@
 //! The push endpoint for plain text.
 
 use skald_formats::budget::DecodeBudget;
-use skald_formats::compression::Compression;
+use skald_formats::documents::FieldMapping;
 use skald_formats::text::{Decoder, parse_labels};
-use skald_http::error::HandlerResult;
+use skald_http::error::{HandlerResult, invalid};
 use skald_http::response::no_content;
 
-use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
+use super::state::{DECODE_OVERHEAD_BYTES, PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::request::context::RequestContext;
-
-/// Added to the estimate of the decoder's memory, for what does not depend on the size of the body.
-const DECODE_OVERHEAD_BYTES: usize = 4096;
 
 /// `POST /insert/lines`. The `labels` parameter sets the stream.
 pub(crate) async fn push_lines(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
     let limits = state.limits.for_tenant(&tenant);
     let labels = parse_labels(request.params.first("labels"), &limits)?;
+    if let Some(name) = FieldMapping::field_param(|name| request.params.first(name)) {
+        return Err(invalid(name, "plain lines have no fields; send JSON lines to /insert/jsonline"));
+    }
 
-    let RawBody { body, mut reservation } = state.read_body(&request).await?;
-    let compression = Compression::for_request(&request.parts.headers, &body)?;
-    let text = state.decompress(&mut reservation, body, compression).await?;
+    let RawBody { body: text, mut reservation } = state.read_decompressed(&request).await?;
 
     // A rough estimate suffices, because decoding is retried with more memory if it is too low.
     let estimate = (text.len() / 4 + DECODE_OVERHEAD_BYTES).min(reservation.max_growth_bytes());

@@ -51,8 +51,8 @@ impl PushCounter {
 
 /// Middleware that counts unauthorized pushes. It must wrap every layer that can refuse one.
 pub(crate) async fn count(State(counter): State<Arc<PushCounter>>, request: Request, next: Next) -> Response {
-    let is_push = request.method() == Method::POST
-        && counter.paths.contains(request.uri().path())
+    let is_push = matches!(*request.method(), Method::POST | Method::PUT)
+        && counter.paths.iter().any(|route| has_shape(request.uri().path(), route))
         && !is_empty_push(request.headers());
     let sender = request.extensions().get().copied();
 
@@ -62,6 +62,15 @@ pub(crate) async fn count(State(counter): State<Arc<PushCounter>>, request: Requ
         counter.pushes.record(response.status(), sender, counter.clock.now());
     }
     response
+}
+
+/// Returns `true` if `path` is `route` with any segment in place of each parameter, such as `{index}`.
+fn has_shape(path: &str, route: &str) -> bool {
+    let mut segments = path.split('/');
+    let has_each = route
+        .split('/')
+        .all(|expected| segments.next().is_some_and(|found| found == expected || expected.starts_with('{')));
+    has_each && segments.next().is_none()
 }
 
 impl UnauthorizedPushes {
@@ -97,6 +106,12 @@ impl Streak {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_parameter_stands_for_one_segment() {
+        let paths = ["/logs/_bulk", "/_bulk", "/a/b/_bulk", "/logs/_bulk/a", "/logs/_doc"];
+        assert_eq!(paths.map(|path| has_shape(path, "/{index}/_bulk")), [true, false, false, false, false]);
+    }
 
     #[test]
     fn fault_ends_after_a_pause_and_then_begins_anew() {

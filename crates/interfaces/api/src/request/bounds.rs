@@ -16,7 +16,7 @@ const MAX_TEXT_BYTES: usize = 16 << 10;
 /// How often a parameter may be repeated.
 const MAX_VALUES: usize = 1000;
 /// The parameters that hold a comma-separated list of label names.
-const LIST_PARAMS: [&str; 1] = ["targetLabels"];
+const LIST_PARAMS: [&str; 3] = ["targetLabels", "label_fields", "_stream_fields"];
 const MAX_LIST_ITEMS: usize = 100;
 const MAX_TENANTS: usize = 1024;
 const LIST_HEADERS: [ListHeader; 3] = [

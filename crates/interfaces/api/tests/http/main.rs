@@ -4,6 +4,7 @@
 mod audit;
 mod conformance;
 mod deletes;
+mod documents;
 mod entries;
 mod losses;
 mod otlp;

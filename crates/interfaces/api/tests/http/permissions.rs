@@ -29,13 +29,32 @@ enum Kind {
     Scrape,
 }
 
-const PUSH_PATHS: [&str; 6] = [
+const PUSH_PATHS: [&str; 25] = [
     "/loki/api/v1/push",
     "/api/prom/push",
     "/otlp/v1/logs",
     "/v1/logs",
     skald_api::push::otlp::GRPC_PATH,
+    "/insert/jsonline",
     "/insert/lines",
+    "/elasticsearch/_bulk",
+    "/elasticsearch/{index}/_bulk",
+    "/_bulk",
+    "/{index}/_bulk",
+    "/elasticsearch/{index}/_doc",
+    "/elasticsearch/{index}/_doc/",
+    "/elasticsearch/{index}/_doc/{id}",
+    "/elasticsearch/{index}/_create/{id}",
+    "/elasticsearch/{index}/{type}",
+    "/{index}/events",
+    "/{index}/_doc",
+    "/{index}/_doc/",
+    "/{index}/_doc/{id}",
+    "/{index}/_create/{id}",
+    "/elasticsearch",
+    "/elasticsearch/",
+    "/elasticsearch/_{*api}",
+    "/_{*api}",
 ];
 
 /// Paths without their API prefix. These lists are separated by white space.

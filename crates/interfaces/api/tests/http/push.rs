@@ -331,16 +331,18 @@ async fn lists_rejections_of_each_format_for_their_tenant() {
 
     post("broken", "/loki/api/v1/push", "{").await;
     post("broken", "/v1/logs", "{").await;
-    post("broken", "/insert/lines?labels=x", "x").await;
+    post("broken", "/insert/jsonline", "{").await;
+    post("broken", "/_bulk", "{\"delete\":{}}\n{\"create\":{}}\n{}\n").await;
     assert_eq!(
         list("broken").await,
-        [r#""malformed" 3 "couldn't parse labels: expected a set such as {job=\"backup\"}""#]
+        [r#""malformed" 4 "logs are append-only; use the action index or create""#]
     );
 
     services.rejections.lock().unwrap().reject(0..1, DiscardReason::LineTooLong);
     services.rejections.lock().unwrap().set_error(Error::invalid("too long"));
     post("limited", "/loki/api/v1/push", VALID_JSON).await;
     post("limited", "/insert/lines", "x").await;
+    post("limited", "/_bulk", "{\"create\":{}}\n{}\n").await;
     post(
         "limited",
         "/v1/logs",
@@ -348,19 +350,17 @@ async fn lists_rejections_of_each_format_for_their_tenant() {
     )
     .await;
     *services.error.lock().unwrap() = Some(Error::unavailable("no quorum"));
-    post("limited", "/insert/lines", "x").await;
-    assert_eq!(list("limited").await, [r#""line_too_long" 3 "too long""#, r#""unavailable" 1 "no quorum""#]);
+    post("limited", "/index/_doc", "{}").await;
+    assert_eq!(list("limited").await, [r#""line_too_long" 4 "too long""#, r#""unavailable" 1 "no quorum""#]);
 }
 
 #[tokio::test]
-async fn push_to_another_systems_route_lists_the_push_endpoints() {
+async fn push_to_an_unknown_route_lists_the_push_endpoints() {
     let router = test_router(&Arc::new(MockServices::default()));
-    for (method, path) in
-        [("POST", "/_bulk"), ("PUT", "/elasticsearch/logs/_bulk"), ("POST", "/insert/jsonline")]
-    {
+    for (method, path) in [("POST", "/services/collector"), ("PUT", "/insert/other")] {
         let request = Request::builder().method(method).uri(path).body(Body::from("{}")).unwrap();
         let response = send(&router, request).await;
         assert_eq!(response.status, 404, "{path}");
-        assert!(response.text().contains("/v1/logs (OTLP) and /insert/lines"), "{}", response.text());
+        assert!(response.text().contains("/v1/logs (OTLP), /insert/lines"), "{}", response.text());
     }
 }

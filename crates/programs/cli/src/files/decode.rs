@@ -1,8 +1,10 @@
 //! Recognizes compressed input, UTF-16 and binary input by its first bytes.
 
+use std::fs::File;
 use std::io::{self, BufReader, Cursor, ErrorKind, Read};
+use std::os::unix::fs::FileExt as _;
 
-use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
+use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, ZipDecoder, is_binary};
 use skald_formats::{utf8, utf16};
 
 /// The number of bytes that are examined, if they are available without waiting for a pipe.
@@ -21,6 +23,38 @@ pub(crate) enum Medium {
 pub(crate) struct Decoded<'a> {
     pub(crate) text: Box<dyn Read + 'a>,
     pub(crate) is_compressed: bool,
+}
+
+/// Returns the text of `file`, which is read from its start.
+///
+/// # Errors
+/// Those of [`decode`].
+pub(crate) fn decode_file(file: File) -> io::Result<Decoded<'static>> {
+    match open_zip(&file)? {
+        Some(archive) => decode_zip(archive),
+        None => decode(Box::new(file), Medium::File),
+    }
+}
+
+/// Returns a decoder if `file` is a ZIP archive that can be read in place. [`decode`] would copy it to memory.
+///
+/// # Errors
+/// Fails if the process has too many open files.
+pub(crate) fn open_zip(file: &File) -> io::Result<Option<ZipDecoder>> {
+    // Reading at an offset fails for a pipe, and takes nothing from it.
+    let mut head = [0; 8];
+    if file.read_exact_at(&mut head, 0).is_err() || Compression::detect(&head) != Ok(Some(Compression::Zip)) {
+        return Ok(None);
+    }
+    Ok(Some(ZipDecoder::from_file(file.try_clone()?.into())))
+}
+
+/// Returns the text of an archive from [`open_zip`].
+///
+/// # Errors
+/// Those of [`decode`].
+pub(crate) fn decode_zip(archive: ZipDecoder) -> io::Result<Decoded<'static>> {
+    Ok(Decoded { is_compressed: true, ..decode(Box::new(archive), Medium::File)? })
 }
 
 /// Decompresses `input` as needed. If the compressed data is corrupt, reading yields the intact part and then

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Read as _;
 use std::path::Path;
 
-use super::decode::{Medium, decode};
+use super::decode::{decode_file, open_zip};
 
 /// How much of a file is searched for a private key, which may follow a chain of certificates.
 const KEY_SAMPLE_BYTES: u64 = 16 << 10;
@@ -16,6 +16,8 @@ pub(crate) enum Withheld {
     /// Its target is either read under its own name, or is a file that the user has not chosen.
     Link,
     Credentials,
+    /// A ZIP archive that is not one rotated log. It may hold any of the other kinds.
+    Archive,
 }
 
 impl Withheld {
@@ -25,8 +27,12 @@ impl Withheld {
             Some(Self::Hidden)
         } else if path.is_symlink() {
             Some(Self::Link)
+        } else if !path.is_file() {
+            None
+        } else if is_general_archive(path) {
+            Some(Self::Archive)
         } else {
-            (path.is_file() && has_credentials(path)).then_some(Self::Credentials)
+            has_credentials(path).then_some(Self::Credentials)
         }
     }
 
@@ -35,7 +41,21 @@ impl Withheld {
             Self::Hidden => "hidden",
             Self::Link => "symbolic link",
             Self::Credentials => "private key or credentials",
+            Self::Archive => "ZIP archive that is not a single log",
         }
+    }
+}
+
+/// Returns `true` for a ZIP archive, unless it has one file, whose name would not be withheld.
+fn is_general_archive(path: &Path) -> bool {
+    // An unreadable file is reported when it is read.
+    let Ok(Some(archive)) = fs::File::open(path).and_then(|file| open_zip(&file)) else { return false };
+    match archive.sole_member() {
+        Ok(Some(name)) => {
+            name.split('/').any(|part| part.starts_with('.')) || is_named_for_credentials(Path::new(&name))
+        }
+        Ok(None) => true,
+        Err(_) => false,
     }
 }
 
@@ -48,7 +68,7 @@ fn has_credentials(path: &Path) -> bool {
     // An unreadable file is reported when it is read.
     let mut sample = Vec::new();
     let _ = fs::File::open(path)
-        .and_then(|file| decode(Box::new(file), Medium::File))
+        .and_then(decode_file)
         .and_then(|decoded| decoded.text.take(KEY_SAMPLE_BYTES).read_to_end(&mut sample));
     let text = String::from_utf8_lossy(&sample);
     let text = text.trim_start();

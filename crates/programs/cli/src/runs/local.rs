@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 
 use super::excerpt::Excerpt;
 use super::sacct;
-use crate::files::decode::{Medium, decode};
+use crate::files::decode::{Medium, decode, decode_file};
 use crate::files::walk::{self, STDIN};
 use crate::files::withheld::Withheld;
 
@@ -209,9 +209,11 @@ fn identify(path: &Path) -> RunFile {
 }
 
 fn for_each_line(path: &Path, mut visit: impl FnMut(&str)) -> io::Result<()> {
-    let input: Box<dyn Read> =
-        if path == Path::new(STDIN) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut text = decode(input, Medium::File)?.text;
+    let mut text = if path == Path::new(STDIN) {
+        decode(Box::new(io::stdin()), Medium::File)?.text
+    } else {
+        decode_file(File::open(path)?)?.text
+    };
 
     let mut assembler = LineAssembler::new(MAX_LINE_BYTES);
     let mut buffer = vec![0; READ_BUFFER_BYTES];

@@ -298,8 +298,11 @@ struct Decoder {
 
 impl Decoder {
     fn new(file: Arc<File>, layers: &[Compression]) -> io::Result<Self> {
-        let mut stream: Box<dyn Read + Send> = Box::new(FileCursor { file, offset: 0 });
-        for layer in layers {
+        let mut stream: Box<dyn Read + Send> = match layers {
+            [Compression::Zip, ..] => Box::new(compression::ZipDecoder::from_file(file)),
+            _ => Box::new(FileCursor { file, offset: 0 }),
+        };
+        for layer in layers.strip_prefix(&[Compression::Zip]).unwrap_or(layers) {
             stream = Box::new(compression::Decoder::new(BufReader::new(stream), *layer)?);
         }
         Ok(Self { stream, offset: 0, buffer: vec![], end: None })

@@ -304,6 +304,7 @@ mod tests {
             ("drop: {longer_than: 0}", "longer_than is zero"),
             ("drop: {older_than: 0s}", "older_than is zero"),
             ("sampling: {}", "rate is missing"),
+            (r"replace: {expression: '(?i)(\w*password\w*)\s*[=:]\S+'}", "only the groups"),
             (r"replace: {expression: '(password|token)=\S+'}", "only the groups"),
             (r"replace: {expression: 'password=(\S)+'}", "only the groups"),
             (r"replace: {expression: '(\d{4} ){3}\d{4}', replace: '****'}", "only the groups"),

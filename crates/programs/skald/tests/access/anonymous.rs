@@ -27,6 +27,8 @@ fn operations() -> Vec<(Method, &'static str)> {
         }
     }
     operations.sort_by_key(|(method, path)| (*path == SHUTDOWN, *path, method.to_string()));
+    // Two tables have `/`: one with the web UI, and one without.
+    operations.dedup();
     operations
 }
 

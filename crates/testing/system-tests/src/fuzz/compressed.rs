@@ -11,10 +11,11 @@ use super::request::Request;
 type Encoding = (&'static str, fn(&[u8]) -> Vec<u8>);
 
 /// The push routes and the encodings that they accept. All of them accept JSON.
-const ROUTES: [(&str, &[Encoding]); 3] = [
+const ROUTES: [(&str, &[Encoding]); 4] = [
     ("/loki/api/v1/push", &[("gzip", gzip), ("deflate", deflate)]),
     ("/api/prom/push", &[("gzip", gzip), ("deflate", deflate)]),
     ("/otlp/v1/logs", &[("gzip", gzip), ("zstd", zstd), ("lz4", lz4)]),
+    ("/insert/jsonline", &[("gzip", gzip), ("deflate", deflate), ("zstd", zstd)]),
 ];
 
 /// Maximum uncompressed payload size. It exceeds the test server's limit.

@@ -14,7 +14,7 @@ use skald_model::time::{DAY, SECOND};
 use skald_runtime::CancellationToken;
 use tokio::sync::mpsc;
 
-use crate::files::decode::{Medium, decode};
+use crate::files::decode::{Decoded, Medium, decode, decode_zip, open_zip};
 use crate::files::walk::{Problem, STDIN};
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -99,9 +99,21 @@ impl Reader {
         let file = if is_stdin(path) { duplicate(io::stdin())? } else { File::open(path)? };
         let metadata = file.metadata()?;
         let copy = if is_stdin(path) && self.tee { duplicate(io::stdout()).ok() } else { None };
+        let archive = if copy.is_none() { open_zip(&file)? } else { None };
         let mut input = Tee { input: file, copy, copy_error: None, bytes_read: &self.bytes_read };
 
-        if let Err(error) = self.send_text(&mut input, Source::new(path, &metadata)) {
+        let source = Source::new(path, &metadata);
+        let medium = if source.may_be_live { Medium::Pipe } else { Medium::File };
+        let decoded = match archive {
+            Some(archive) => {
+                self.bytes_read.fetch_add(metadata.len(), Ordering::Relaxed);
+                decode_zip(archive)
+            }
+            None => decode(Box::new(&mut input), medium),
+        };
+
+        let sent = decoded.map_err(ReadError::Skipped).and_then(|decoded| self.send_text(decoded, source));
+        if let Err(error) = sent {
             self.report_loss(path, error);
             if !metadata.is_file() || input.copy.is_some() {
                 // Drain the input, so that its writer gets no broken pipe and the `--tee` copy is complete.
@@ -117,9 +129,7 @@ impl Reader {
         Ok(())
     }
 
-    fn send_text(&self, input: &mut impl Read, mut source: Source) -> Result<(), ReadError> {
-        let medium = if source.may_be_live { Medium::Pipe } else { Medium::File };
-        let mut decoded = decode(Box::new(input), medium).map_err(ReadError::Skipped)?;
+    fn send_text(&self, mut decoded: Decoded<'_>, mut source: Source) -> Result<(), ReadError> {
         source.may_be_live &= !decoded.is_compressed;
 
         let mut event = Event::Start(source);

@@ -52,6 +52,34 @@ fn does_not_reread_file_that_is_compressed_slowly() {
 }
 
 #[test]
+fn finishes_file_that_logback_has_rotated_to_zip() {
+    /// The lines `line 0` to `line 4999`.
+    const ARCHIVE: &[u8] = include_bytes!("../../../../../core/formats/src/compression/testdata/java.zip");
+    let lines: Vec<_> = (0..5000).map(|number| format!("line {number}")).collect();
+    let (read, unread) = lines.split_at(4998);
+
+    let mut site = Site::new("*");
+    site.append("a.log", &(read.join("\n") + "\n"));
+    assert_eq!(site.lines(30).len(), read.len());
+    site.stop();
+
+    site.remove("a.log");
+    site.write("a.1.log.zip", ARCHIVE);
+    site.append("a.log", "new\n");
+    assert_eq!(site.lines(30), [&unread[0], &unread[1], "new"]);
+}
+
+#[test]
+fn waits_for_the_end_of_a_zip_archive() {
+    const ARCHIVE: &[u8] = include_bytes!("../../../../../core/formats/src/compression/testdata/java.zip");
+    let mut site = Site::new("*");
+    site.write("a.zip", &ARCHIVE[..ARCHIVE.len() / 2]);
+    site.expect(&[]);
+    site.write("a.zip", ARCHIVE);
+    assert_eq!(site.lines(30).len(), 5000);
+}
+
+#[test]
 fn reads_compressed_file_beside_unrelated_namesake() {
     for text in ["new\n", ""] {
         let mut site = Site::new("*");
