@@ -144,7 +144,7 @@ impl Scanner {
                 b'?' => self.is_in_query = true,
                 b'{' if self.is_in_quotes => {}
                 b'{' if self.client_depth > 0 || precedes_client_data(&line[..index]) => {
-                    self.client_depth += 1
+                    self.client_depth += 1;
                 }
                 b'}' if !self.is_in_quotes => self.client_depth = self.client_depth.saturating_sub(1),
                 b',' | b'|' => self.is_in_path = false,
