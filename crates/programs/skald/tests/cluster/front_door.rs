@@ -4,7 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use axum::routing::MethodFilter;
+use serde_json::{Value, json};
 use skald_auth::Route;
+use skald_model::time::MINUTE;
 use skald_testkit::Authority;
 
 use super::Cluster;
@@ -36,6 +38,21 @@ const VARYING_PATHS: [&str; 9] = [
     "/compactor/ring",
     "/compactor/status",
 ];
+/// The fields that may differ, at any depth, in the responses of the paths that contain a text.
+const VARYING_FIELDS: [(&str, &[&str]); 7] = [
+    // Durations, and what was read from memory, blocks and caches.
+    ("/query", &["stats"]),
+    // The compactor may merge blocks at any time.
+    ("/index/", &["chunks"]),
+    // A block names its writer, and a description projects a size from the time of the request.
+    ("/cost", &["stored_bytes", "estimated_bytes", "saved_bytes", "description"]),
+    ("/rejections", &["first", "last"]),
+    ("/notifications", &["monitor_lag_seconds"]),
+    // The hourly evaluation may fall between two requests.
+    ("/prometheus/api/v1/rules", &["state", "health", "lastEvaluation", "evaluationTime"]),
+    // Elasticsearch's routes, whose paths have nothing in common, report a duration and a random ID.
+    ("/", &["took", "_id"]),
+];
 const RULE_GROUP: &str =
     "name: x\ninterval: 1h\nrules:\n- {alert: A, expr: 'count_over_time({app=\"none\"}[1m]) > 0'}";
 
@@ -44,8 +61,8 @@ const RULE_GROUP: &str =
 struct Answer {
     status: u16,
     headers: [Option<String>; 3],
-    /// See [`without_numbers`].
-    body: String,
+    /// See [`comparable_body`].
+    body: Value,
 }
 
 /// Returns the flags for accounts, a path prefix, and mutual TLS between members.
@@ -75,6 +92,7 @@ fn secured(cluster: &Cluster) -> Vec<String> {
     flags
 }
 
+/// Sends a request about the hour around `time`. A push has entries of that time.
 fn ask(server: &Server, account: Option<&str>, method: &str, route: &Route, time: i64) -> Answer {
     let segments = route.path.split('/').map(|segment| match segment.split_once('{') {
         Some((start, _)) => format!("{start}x"),
@@ -82,10 +100,11 @@ fn ask(server: &Server, account: Option<&str>, method: &str, route: &Route, time
     });
     let path = segments.collect::<Vec<_>>().join("/");
     let selector = url_encode("{app=~\".+\"}");
-    let url = format!("{PREFIX}{}?query={selector}", if path == "/" { "" } else { &path });
+    let parameters = format!("query={selector}&start={}&end={}", time - 30 * MINUTE, time + 30 * MINUTE);
+    let url = format!("{PREFIX}{}?{parameters}", if path == "/" { "" } else { &path });
 
-    let stream = |app| serde_json::json!({"stream": {"app": app}, "values": [[time.to_string(), "a line"]]});
-    let push = serde_json::json!({"streams": [stream("open"), stream("closed")]}).to_string();
+    let stream = |app| json!({"stream": {"app": app}, "values": [[time.to_string(), "a line"]]});
+    let push = json!({"streams": [stream("open"), stream("closed")]}).to_string();
     let body = match method {
         "POST" if path.contains("/rules") => Some(RULE_GROUP),
         "POST" | "PUT" if path.ends_with("/push") => Some(push.as_str()),
@@ -99,18 +118,53 @@ fn ask(server: &Server, account: Option<&str>, method: &str, route: &Route, time
     let response = server.send(method, &url, &headers, body);
 
     let header = |name| response.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-    let mut body = without_numbers(&String::from_utf8_lossy(&response.body));
-    if response.status == 200 && VARYING_PATHS.contains(&route.path) {
-        body.clear();
-    }
+    let describes_process = response.status == 200 && VARYING_PATHS.contains(&route.path);
+    let body = if describes_process { Value::Null } else { comparable_body(route.path, &response.body) };
     let headers = ["content-type", "www-authenticate", "location"].map(header);
     Answer { status: response.status, headers, body }
 }
 
-/// Removes times, statistics and random IDs. Whether a number has a fraction, and which unit a size has, also depend on the time of the request.
-fn without_numbers(text: &str) -> String {
-    let text = ["kB", "MB", "GB", "TB"].iter().fold(text.to_owned(), |text, unit| text.replace(unit, ""));
-    text.replace(|c: char| c.is_ascii_hexdigit() || c == '.', "")
+/// Returns the JSON values in `body` without the [`VARYING_FIELDS`] of `path`, or else its text.
+fn comparable_body(path: &str, body: &[u8]) -> Value {
+    let values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
+    let Ok(mut values) = values.collect::<Result<Value, _>>() else {
+        return String::from_utf8_lossy(body).into();
+    };
+
+    for (part, names) in VARYING_FIELDS {
+        if path.contains(part) {
+            remove_fields(&mut values, names);
+        }
+    }
+    values
+}
+
+fn remove_fields(value: &mut Value, names: &[&str]) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _| !names.contains(&name.as_str()));
+            for field in fields.values_mut() {
+                remove_fields(field, names);
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                remove_fields(item, names);
+            }
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn comparison_sees_every_number_but_those_of_varying_fields() {
+    let cost = |lines: u32, stored_bytes: u32| {
+        let report = json!({"groups": [{"lines": lines, "stored_bytes": stored_bytes}]});
+        comparable_body("/api/v1/cost", report.to_string().as_bytes())
+    };
+    assert_eq!(cost(2, 100), cost(2, 101));
+    assert_ne!(cost(2, 100), cost(3, 100));
+    assert_ne!(comparable_body("/", b"2 lines"), comparable_body("/", b"3 lines"));
 }
 
 #[test]
@@ -127,17 +181,19 @@ fn frontend_answers_every_route_as_a_single_process_does() {
         server.wait_for_status(&format!("{PREFIX}/ready"), 200);
     }
 
-    let time = now();
+    let mut time = now();
     let routes = skald_api::routes::tables().concat();
     let mut differences = Vec::new();
     for (method, filter) in METHODS {
         for route in routes.iter().filter(|route| route.methods.or(filter) == route.methods) {
             for account in [None, Some("restricted"), Some("admin")] {
+                // Equal entries would be counted twice until their blocks are merged.
+                time += 1;
                 let actual = ask(&frontend, account, method, route, time);
                 // These would stop the single process.
                 if account == Some("admin") && route.path.starts_with("/ingester/") {
                     assert_eq!(actual.status, 404);
-                    assert!(method == "HEAD" || actual.body.contains("/ring"), "{actual:?}");
+                    assert!(method == "HEAD" || actual.body.to_string().contains("/ring"), "{actual:?}");
                     continue;
                 }
 
