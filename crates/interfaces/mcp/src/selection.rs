@@ -23,10 +23,10 @@ use crate::response::{Budget, Response, Share};
 /// A default time range grows only while its streams have at most this many bytes, which take a few seconds to scan.
 const DEFAULT_SCAN_BYTES: u64 = 2 << 30;
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Clone, Deserialize, JsonSchema)]
 pub(crate) struct SelectionArgs {
     /// Words (timeout "disk full" app:api* level:error took>2s -health (a OR b) /regex/) or LogQL. Default: all logs
-    query: Option<String>,
+    pub(crate) query: Option<String>,
     /// UTC: 2026-03-01T14:30:00Z, 2026-03-01 or now-2h. Default: as far back as is cheap
     start: Option<String>,
     /// Exclusive. Default: now
@@ -163,13 +163,17 @@ impl Selection {
             lines::time(self.range.start),
             lines::time(self.range.end)
         ));
+        self.warn_of_pipeline_error(&mut response);
+        response
+    }
+
+    pub(crate) fn warn_of_pipeline_error(&self, response: &mut Response) {
         if let Some(error) = &self.pipeline_error {
             response.note(
                 r#"WARNING: a stage failed on some lines. They pass comparisons untested, and are counted. Correct the stage (a duration needs a unit), or end the query with | __error__="". One error:"#,
             );
             response.rows(std::slice::from_ref(error), Share::Quarter);
         }
-        response
     }
 
     pub(crate) async fn has_lines(&self, api: &Api<'_>) -> Result<bool> {
@@ -247,7 +251,7 @@ pub(crate) fn ui_view(query: &str, range: TimeRange) -> Form {
 }
 
 /// Parses `text`, the value of the argument `name`. It is a time, or a duration before `now` such as `2h` or `-2h`.
-fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
+pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
     /// Times are capped at the start of the year 2200, so that callers can add days without overflow.
     const LATEST: Timestamp = 84_006 * DAY;
     /// A number of up to eight digits could be a year, a date such as 20260301, a duration or a Unix time.

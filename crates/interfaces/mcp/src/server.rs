@@ -27,7 +27,7 @@ use crate::tools::TOOLS;
 const MAX_CONCURRENT_CALLS: usize = 4;
 
 const INSTRUCTIONS: &str = "Read-only access to the logs in Skald, a Loki-compatible log store. \
-    For a failed job, call diagnose_run. For an incident, call errors and patterns with its time range. \
+    For a failed job, call diagnose_run. For an incident, call compare and errors with its time range. \
     If you do not know the labels, call overview. \
     In a query of words, all must occur and case is ignored; name=value tests a label or a field. \
     Use LogQL for alternatives and regular expressions: {app=\"api\"} |~ \"timeout|refused\". {} selects all streams. \

@@ -3,6 +3,7 @@
 //! A tool is the struct of its arguments. The doc comments of the struct and its fields are what a model reads in every
 //! conversation, so keep them short.
 
+mod compare;
 mod context;
 mod count;
 mod diagnose;
@@ -36,6 +37,7 @@ pub(crate) static TOOLS: LazyLock<Vec<RegisteredTool>> = LazyLock::new(|| {
         RegisteredTool::new::<count::Count>("count"),
         RegisteredTool::new::<errors::Errors>("errors"),
         RegisteredTool::new::<patterns::Patterns>("patterns"),
+        RegisteredTool::new::<compare::Compare>("compare"),
         RegisteredTool::new::<runs::Runs>("runs"),
         RegisteredTool::new::<diagnose::DiagnoseRun>("diagnose_run"),
         RegisteredTool::new::<status::Status>("status"),

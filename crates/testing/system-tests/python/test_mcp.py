@@ -122,7 +122,7 @@ def assistant(request, address):
 def test_lists_few_read_only_tools(assistant, mode):
     tools = assistant.session(lambda client: client.list_tools(), mode=mode).tools
     assert {tool.name for tool in tools} == {"status", *(tool for tool, _ in PROBES)}
-    assert len(tools) <= 9
+    assert len(tools) <= 10
     assert all(tool.description and tool.annotations.read_only_hint for tool in tools)
 
 
@@ -159,6 +159,11 @@ def test_context_surrounds_the_line_among_ties(assistant):
     assert re.findall(r" s1 (.*tie.*)", text)[-5:] == ["tie b68", "tie b69", "tie b70", ">>> tie b71", "tie b72"]
     assert "more labels" not in assistant.call("context", query="hello")
     assert "remove stages" in assistant.call("context", query='{app="ties"} | line_format "x"', fails=True)
+
+
+def test_compare_finds_the_new_error(assistant):
+    text = assistant.call("compare", query='{zone="open"}', start=at(900), end=at(1200))
+    assert re.search(r"\n\| new 60 vs 0 error .*database refused", text)
 
 
 def test_explains_runs(assistant):
@@ -198,6 +203,7 @@ PROBES = [
     ("count", {"by": ["app"]}),
     ("count", {"query": "sum by (zone) (count_over_time({}[1d]))"}),
     ("patterns", {"query": "level=error"}),
+    ("compare", {"query": "app=db", "baseline": "app=payroll"}),
     ("errors", {}),
     ("runs", {}),
     ("diagnose_run", {"run": "sweep-18"}),

@@ -64,8 +64,9 @@ pub(super) struct Pattern {
 }
 
 #[derive(Deserialize)]
-struct Example {
-    line: String,
+pub(super) struct Example {
+    pub(super) timestamp: Rfc3339,
+    pub(super) line: String,
 }
 
 impl Tool for Patterns {
@@ -125,7 +126,11 @@ impl Pattern {
 
     fn row(&self, text: &str) -> String {
         let span = lines::span(self.first.0, self.last.0);
-        let level = if self.level == "unknown" { String::new() } else { format!(" {}", self.level) };
-        format!("{}x{level} {span}: {}", self.lines, lines::indent(text))
+        format!("{}x{} {span}: {}", self.lines, level_suffix(&self.level), lines::indent(text))
     }
+}
+
+/// Returns `level` after a space, if it is known.
+pub(super) fn level_suffix(level: &str) -> String {
+    if level == "unknown" { String::new() } else { format!(" {level}") }
 }
