@@ -16,13 +16,17 @@ pub async fn has_expired_stream(
     entry: &BlockEntry,
     rules: &RemovalRules,
 ) -> Result<bool> {
-    let read_error = |e: block::Error| Error::internal(format!("failed to read block {}: {e}", entry.path));
-    let meta = catalog.open_block(tenant, entry).await?.map_err(read_error)?;
+    let unreadable = |error| read_error(entry, &error);
+    let meta = catalog.open_block(tenant, entry).await?.map_err(unreadable)?;
 
     let mut expired = false;
     for ordinal in 0..meta.streams().len() as u32 {
-        let stream = meta.streams().get(ordinal).map_err(read_error)?;
+        let stream = meta.streams().get(ordinal).map_err(unreadable)?;
         expired |= stream.max_ts < rules.cutoff_for(stream.labels.as_ref());
     }
     Ok(expired)
+}
+
+pub(crate) fn read_error(entry: &BlockEntry, error: &block::Error) -> Error {
+    Error::internal(format!("failed to read block {}: {error}", entry.path))
 }

@@ -9,7 +9,8 @@
 //! The crate also defines the list of a tenant's delete requests ([`requests`]), its persistence in the
 //! object store ([`DeleteLists`]), and the [`Service`] that accepts, lists and cancels requests.
 //!
-//! It does not read or write rows. Callers apply the verdicts to the entries that they hold.
+//! Apart from the dry run in [`plan`], it does not read or write rows.
+//! Callers apply the verdicts to the entries that they hold.
 //!
 //! # Example
 //!
@@ -47,6 +48,7 @@ mod fence;
 mod flush;
 mod lists;
 mod metrics;
+pub mod plan;
 mod query_cache;
 mod ranges;
 pub mod requests;

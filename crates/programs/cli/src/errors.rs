@@ -13,7 +13,7 @@ use skald_model::rfc3339::format_seconds;
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
-use crate::report::{ReportFormat, cell};
+use crate::report::{ReportFlags, cell};
 use crate::reporter::{format_count, format_quantity};
 use crate::search;
 use crate::session::Session;
@@ -23,12 +23,8 @@ use crate::session::Session;
 pub struct Args {
     #[command(flatten)]
     search: search::Words,
-    /// Maximum number of kinds
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 30, help_heading = "Output")]
-    limit: usize,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "default", help_heading = "Output")]
-    output: ReportFormat,
+    #[command(flatten)]
+    output: ReportFlags,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -73,16 +69,11 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
 
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.push(("query", search::to_logql(&session, &text, RetryMode::FailFast).await?));
-    parameters.push(("limit", args.limit.to_string()));
 
-    let body = session.client.get("/api/v1/errors", &parameters).await?;
-    if args.output == ReportFormat::Json {
-        session.out.write_all(&body).context("failed to write")?;
-    }
-    let report: Report = serde_json::from_slice(&body).context("unexpected response from /api/v1/errors")?;
+    let report: Report = args.output.fetch(&mut session, "/api/v1/errors", parameters).await?;
     if report.kinds.is_empty() {
         search::report_empty(&session, "errors on the server", &text, args.times.range(session.now)?).await;
-    } else if args.output == ReportFormat::Default {
+    } else if args.output.is_text() {
         session.reporter.info(&summarize(&report));
         for kind in &report.kinds {
             write_kind(&mut session.out, kind).context("failed to write")?;

@@ -105,6 +105,8 @@ pub(crate) enum OutputFormat {
     /// One JSON object per line: timestamp, labels, line, metadata.
     #[value(alias = "json")]
     Jsonl,
+    /// CSV with a header row and one record per entry or sample.
+    Csv,
 }
 
 #[cfg(test)]

@@ -76,6 +76,11 @@ impl Client {
         self.settings.headers.contains_key("x-scope-orgid")
     }
 
+    /// Returns the tenant that the requests name.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.settings.headers.get("x-scope-orgid")?.to_str().ok()
+    }
+
     /// Returns a new client with a copy of the settings, modified by `update`.
     pub(crate) fn with_settings(&self, update: impl FnOnce(&mut Settings)) -> anyhow::Result<Self> {
         let mut settings = self.settings.clone();
@@ -157,6 +162,14 @@ impl Client {
     /// Same as [`Client::get`].
     pub async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Bytes, Error> {
         self.send(method, path, &[], HeaderMap::new(), body.into(), RetryMode::FailFast).await
+    }
+
+    /// Posts a URL-encoded `form`. Unlike a URL, a form stays out of the logs of proxies.
+    pub(crate) async fn send_form(&self, path: &str, form: String, mode: RetryMode) -> Result<Reply, Error> {
+        let content_type = HeaderValue::from_static("application/x-www-form-urlencoded");
+        let headers = HeaderMap::from_iter([(http::header::CONTENT_TYPE, content_type)]);
+        self.fetch(&Request { method: Method::POST, url: self.url(path), headers, body: form.into() }, mode)
+            .await
     }
 
     /// Sends a request, prints the warnings of the response, and returns its body.

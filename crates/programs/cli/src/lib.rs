@@ -1,5 +1,5 @@
-//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `push` and `import`,
-//! and for Skald's analyses `errors` and `runs`.
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push`, `import` and
+//! `delete`, and for Skald's analyses `errors`, `patterns`, `compare`, `cost` and `runs`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
@@ -28,9 +28,12 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
+mod compare;
 mod connection;
 mod console;
 mod context;
+mod cost;
+mod delete;
 mod environment;
 mod errors;
 mod explain;
@@ -38,11 +41,13 @@ mod files;
 mod flags;
 mod http;
 mod import;
+mod ingestion;
 mod labels;
 mod mcp;
 mod metric;
 mod output;
 mod pagination;
+mod patterns;
 mod push;
 mod query;
 mod report;
@@ -50,7 +55,9 @@ mod reporter;
 mod response;
 mod runs;
 mod search;
+mod series;
 mod session;
+mod stats;
 mod status;
 mod table;
 mod tail;
@@ -85,8 +92,18 @@ pub enum Command {
     Tail(tail::Args),
     /// List label names, or the values of one label.
     Labels(labels::Args),
+    /// List streams.
+    Series(series::Args),
+    /// Count the streams, entries and bytes that match a selector.
+    Stats(stats::Args),
     /// Group errors and stack traces by kind.
     Errors(errors::Args),
+    /// Group the lines of a query into patterns.
+    Patterns(patterns::Args),
+    /// Show how the lines of a query differ from an earlier period or another query.
+    Compare(compare::Args),
+    /// Show stored bytes by service and pattern, and the rules that would save them.
+    Cost(cost::Args),
     /// Show how jobs ended and why, from log files or from the server.
     Runs(runs::Args),
     /// Say what is wrong with the server or the cluster, and what to do.
@@ -97,6 +114,12 @@ pub enum Command {
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
     Import(import::Args),
+    /// Preview, create, list and cancel delete requests.
+    #[command(subcommand)]
+    Delete(delete::Command),
+    /// Preview the rules that mask, drop and sample incoming logs.
+    #[command(subcommand)]
+    Ingestion(ingestion::Command),
 }
 
 /// Runs `command` to completion on a new Tokio runtime and returns the process exit code.
@@ -190,12 +213,19 @@ impl Command {
             Command::Query(args) => &args.connection,
             Command::Tail(args) => &args.connection,
             Command::Labels(args) => &args.connection,
+            Command::Series(args) => &args.connection,
+            Command::Stats(args) => &args.connection,
             Command::Errors(args) => &args.connection,
+            Command::Patterns(args) => &args.connection,
+            Command::Compare(args) => &args.connection,
+            Command::Cost(args) => &args.connection,
             Command::Runs(args) => &args.connection,
             Command::Status(args) => &args.connection,
             Command::Mcp(args) => &args.connection,
             Command::Push(args) => &args.connection,
             Command::Import(args) => &args.connection,
+            Command::Delete(command) => command.connection(),
+            Command::Ingestion(ingestion::Command::Preview(args)) => &args.connection,
         }
     }
 
@@ -203,7 +233,14 @@ impl Command {
         match self {
             Command::Tail(args) => tail::run(args, session).await?,
             Command::Labels(args) => labels::run(args, session).await?,
+            Command::Series(args) => series::run(args, session).await?,
+            Command::Stats(args) => stats::run(args, session).await?,
             Command::Errors(args) => errors::run(args, session).await?,
+            Command::Patterns(args) => patterns::run(args, session).await?,
+            Command::Compare(args) => compare::run(args, session).await?,
+            Command::Cost(args) => cost::run(args, session).await?,
+            Command::Delete(command) => delete::run(command, session).await?,
+            Command::Ingestion(ingestion::Command::Preview(args)) => ingestion::run(args, session).await?,
             Command::Runs(args) => return runs::run(args, session).await,
             Command::Mcp(_) => mcp::run(session).await?,
             Command::Status(args) => return status::run(args, session).await,

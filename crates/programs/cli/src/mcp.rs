@@ -4,8 +4,7 @@ use std::io::IsTerminal as _;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use http::{HeaderMap, HeaderValue, Method, header};
-use skald_http_client::{Error, Request};
+use skald_http_client::Error;
 use skald_mcp::{Backend, BackendError, Reply, Server};
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock, format_error_chain};
@@ -35,11 +34,7 @@ pub(crate) async fn run(session: Session) -> anyhow::Result<()> {
 #[async_trait]
 impl Backend for Client {
     async fn post_form(&self, path: &str, form: String) -> Result<Reply, BackendError> {
-        let mut headers = HeaderMap::new();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-
-        let request = Request { method: Method::POST, url: self.url(path), headers, body: form.into() };
-        match self.fetch(&request, RetryMode::ExceptTimeouts).await {
+        match self.send_form(path, form, RetryMode::ExceptTimeouts).await {
             Ok(reply) => Ok(reply),
             Err(Error::Status { status, message, .. }) => Err(BackendError::Refused { status, message }),
             Err(error) => Err(BackendError::Unreachable(format_error_chain(&error))),

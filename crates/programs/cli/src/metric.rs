@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use crate::flags::OutputFormat;
-use crate::output::format_label_map;
+use crate::output::{format_label_map, write_csv};
 use crate::response::{LabelMap, QueryResult, RangeSeries};
 use crate::table::{Align, write_table};
 use crate::time::{self, Zone};
@@ -29,6 +29,7 @@ pub(crate) fn write(
     match format {
         OutputFormat::Jsonl => write_jsonl(out, &series),
         OutputFormat::Raw => write_raw(out, &series),
+        OutputFormat::Csv => write_csv_samples(out, &series),
         OutputFormat::Default if is_matrix => write_matrix(out, zone, &series),
         OutputFormat::Default => write_vector(out, &series),
     }
@@ -41,6 +42,17 @@ fn write_jsonl(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
             let line = JsonSample { timestamp, labels, value: &sample.value };
             serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
             out.write_all(b"\n")?;
+        }
+    }
+    Ok(())
+}
+
+fn write_csv_samples(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
+    write_csv(out, ["timestamp", "labels", "value"])?;
+    for RangeSeries { metric: labels, values: samples } in series {
+        let labels = format_label_map(labels);
+        for sample in samples {
+            write_csv(out, [&*time::format_exact(sample.timestamp()), &labels, &sample.value])?;
         }
     }
     Ok(())
@@ -109,6 +121,13 @@ mod tests {
             render(OutputFormat::Default, r#"{"resultType":"scalar","result":[1,"2"]}"#),
             "VALUE  LABELS\n    2  {}\n"
         );
+    }
+
+    #[test]
+    fn renders_csv_samples() {
+        let csv = render(OutputFormat::Csv, VECTOR);
+        let expected = ["timestamp,labels,value", r#"1970-01-01T00:01:00.000000000Z,"{a=""b""}",1"#];
+        assert_eq!(csv.lines().take(2).collect::<Vec<_>>(), expected);
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! Output formatting for log entries: default, raw and JSON Lines.
+//! Output formatting for log entries: default, raw, JSON Lines and CSV.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
-use skald_formats::terminal;
+use skald_formats::{csv, terminal};
 use skald_model::labels::format_borrowed_pairs;
 
 use crate::flags::OutputFormat;
@@ -63,7 +63,7 @@ pub(crate) enum EntryRole {
     Context,
 }
 
-/// Formats log entries. Keeps track of common labels across pages.
+/// Formats log entries. Keeps track of common labels and the CSV header across pages.
 #[derive(Debug)]
 pub(crate) struct Printer {
     format: OutputFormat,
@@ -71,6 +71,7 @@ pub(crate) struct Printer {
     use_color: bool,
     /// Labels shared by all entries so far, or `None` before the first page.
     common: Option<LabelMap>,
+    has_csv_header: bool,
     buffer: String,
 }
 
@@ -88,7 +89,7 @@ struct JsonLine<'a> {
 
 impl Printer {
     pub(crate) fn new(format: OutputFormat, display: DisplayFlags, use_color: bool) -> Self {
-        Self { format, display, use_color, common: None, buffer: String::new() }
+        Self { format, display, use_color, common: None, has_csv_header: false, buffer: String::new() }
     }
 
     /// Narrows the common labels, which are omitted from each line, to those that `entries` also share.
@@ -149,8 +150,31 @@ impl Printer {
                 serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
                 out.write_all(b"\n")
             }
+            OutputFormat::Csv => self.write_csv(out, entry),
             OutputFormat::Default => self.write_default(out, entry, role),
         }
+    }
+
+    /// Writes the timestamp, labels and line as a CSV record. Each `--include-label` gets its own column.
+    fn write_csv(&mut self, out: &mut impl Write, entry: &Entry) -> io::Result<()> {
+        let label_set =
+            format_borrowed_pairs(entry.all_labels().filter(|(name, _)| self.display.shows_label(name)));
+        let time = time::format_exact(entry.timestamp);
+
+        let mut columns = vec![("timestamp", &*time)];
+        for name in &self.display.include_label {
+            columns.push((name, entry.label(name).unwrap_or_default()));
+        }
+        if self.display.include_label.is_empty() && !self.display.no_labels {
+            columns.push(("labels", &label_set));
+        }
+        columns.push(("line", &entry.line));
+
+        if !self.has_csv_header {
+            self.has_csv_header = true;
+            write_csv(out, columns.iter().map(|(name, _)| *name))?;
+        }
+        write_csv(out, columns.iter().map(|(_, value)| *value))
     }
 
     fn write_default(&mut self, out: &mut impl Write, entry: &Entry, role: EntryRole) -> io::Result<()> {
@@ -202,6 +226,22 @@ fn level_color(entry: &Entry) -> &'static str {
         "debug" | "trace" => style::BLUE,
         _ => style::CYAN,
     }
+}
+
+/// Writes one CSV record (RFC 4180), whose fields a spreadsheet does not evaluate.
+pub(crate) fn write_csv<'a>(
+    out: &mut impl Write,
+    fields: impl IntoIterator<Item = &'a str>,
+) -> io::Result<()> {
+    let mut record = Vec::new();
+    for (index, field) in fields.into_iter().enumerate() {
+        if index > 0 {
+            record.push(b',');
+        }
+        csv::write_field(&mut record, field.as_bytes());
+    }
+    record.extend_from_slice(b"\r\n");
+    out.write_all(&record)
 }
 
 /// Formats labels as `{name="value", …}`.
@@ -289,6 +329,21 @@ mod tests {
         assert_eq!(color(&[("app", "x")], &[("detected_level", "error")]), "\x1b[31m");
         assert_eq!(color(&[("level", "WARN")], &[]), "\x1b[33m");
         assert_eq!(color(&[("app", "error")], &[]), "\x1b[36m");
+    }
+
+    #[test]
+    fn writes_csv_header_and_keeps_fields_text() {
+        let entries =
+            [entry("a, \"b\"", &[("app", "x"), ("pod", "@1")], &[]), entry("=1+1", &[("app", "y")], &[])];
+        let render_with = |display| render(&mut Printer::new(OutputFormat::Csv, display, false), &entries);
+        let time = "2023-11-14T22:13:20.123456789Z";
+        let include_label = vec!["pod".to_owned(), "app".to_owned()];
+        assert_eq!(
+            render_with(DisplayFlags { include_label, ..utc() }),
+            format!("timestamp,pod,app,line\r\n{time},\"'@1\",x,\"a, \"\"b\"\"\"\r\n{time},,y,\"'=1+1\"\r\n")
+        );
+        assert!(render_with(utc()).starts_with("timestamp,labels,line\r\n"));
+        assert!(render_with(utc()).contains(r#","{app=""y""}","#));
     }
 
     #[test]

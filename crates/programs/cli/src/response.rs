@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
-use skald_model::Timestamp;
+use skald_model::{Labels, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::explain::Plan;
@@ -154,6 +154,11 @@ impl Entry {
 fn hash_str(hasher: &mut Xxh3, text: &str) {
     hasher.update(&(text.len() as u64).to_le_bytes());
     hasher.update(text.as_bytes());
+}
+
+/// Converts labels to the form that the server's evaluators take.
+pub(crate) fn to_labels(map: &LabelMap) -> Labels {
+    Labels::from_pairs(map.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
 /// Parses the body of a query response.

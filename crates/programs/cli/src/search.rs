@@ -81,7 +81,7 @@ pub(crate) async fn to_selector(session: &Session, text: &str) -> Result<String>
         Ok(Expr::Log(log)) if log.stages.is_empty() => Ok(query),
         _ => bail!(
             "this command selects whole streams, so its search can only name labels, as in app:checkout; \
-             the Patterns tab of the web UI counts the lines and bytes of any search"
+             `skald patterns` counts the lines and bytes of any search"
         ),
     }
 }

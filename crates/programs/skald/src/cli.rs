@@ -16,6 +16,7 @@ use crate::commands::config::ConfigCommand;
 use crate::commands::config_args::ConfigArgs;
 use crate::commands::health::HealthArgs;
 use crate::commands::restore::RestoreArgs;
+use crate::commands::retention::RetentionCommand;
 use crate::commands::rules::RulesCommand;
 use crate::commands::serve::ServeArgs;
 use crate::commands::table::TableCommand;
@@ -80,6 +81,7 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         "query" | "search" | "logs" | "grep" if has("-c") || has("--count") => {
             Some("to count lines, add `--limit 0 -o raw | wc -l`, or use LogQL's count_over_time")
         }
+        "volume" | "volume_range" => Some("use `skald stats --volume`"),
         "instant-query" => Some("use `skald query --instant`"),
         _ if has("--json") && kind == ErrorKind::UnknownArgument => Some("for JSON, use `-o json`"),
         "tail" if has("-f") || has("--follow") => {
@@ -88,7 +90,9 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         _ if has("-n") && kind == ErrorKind::ValueValidation => {
             Some("-n takes a number; to select a namespace, search for `namespace=NAME`")
         }
-        "query" | "search" | "logs" | "grep" | "tail" | "errors" if kind == ErrorKind::UnknownArgument => {
+        "query" | "search" | "logs" | "grep" | "tail" | "errors" | "patterns" | "compare"
+            if kind == ErrorKind::UnknownArgument =>
+        {
             Some(
                 "filters are words that ignore case, as in `app=api level=error timeout /re.ex/`; put `--` before a word such as -health",
             )
@@ -100,12 +104,14 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
 }
 
 /// The tips for a command that does not exist.
-const TASKS: [&str; 6] = [
+const TASKS: [&str; 8] = [
     "to find lines by a word or an ID, use `skald query WORDS`, and to group errors, `skald errors`",
+    "to summarize lines, use `skald patterns`, and to see what has changed, `skald compare`",
     "to learn why a job has failed, use `skald runs`, and then `skald runs ID`",
-    "to list the services, use `skald labels service_name`, and for the noisiest, the Cost tab of the web UI",
+    "to list the services, use `skald labels service_name`, and for the noisiest, `skald cost`",
     "to send logs, use `skald push FILE`, and to read a file without a server, `skald view FILE`",
     "to be alerted, start the server with `--notify-url URL`, and use *Notify me* in the web UI or `skald rules`",
+    "to erase lines, use `skald delete`, and to see what would expire, `skald retention plan`",
     "to check the server, use `skald status`",
 ];
 
@@ -140,19 +146,23 @@ pub(crate) enum Command {
     /// Runs the program skald-collector, which must be in the same directory as skald.
     #[command(disable_help_flag = true)]
     Collect {
-        /// Promtail flags (see `skald collect --help`), or `status` to show the progress of a running
-        /// collector.
+        /// Promtail flags; see `skald collect --help`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
         arguments: Vec<OsString>,
     },
     /// Validate or print the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Check, repair and roll back tables.
+    /// Check, repair, roll back, export and migrate tables.
     ///
     /// Accesses the store directly, using the server's configuration.
     #[command(subcommand)]
     Table(TableCommand),
+    /// Preview what retention would remove.
+    ///
+    /// Accesses the store directly, using the server's configuration.
+    #[command(subcommand)]
+    Retention(RetentionCommand),
     /// Delete a whole tenant.
     ///
     /// Accesses the store directly, using the server's configuration.
@@ -166,7 +176,7 @@ pub(crate) enum Command {
     ///
     /// With --tenant, the servers may run, and the backup is added to what the tenant has. Nothing is overwritten.
     Restore(RestoreArgs),
-    /// Validate and sync alerting and recording rules.
+    /// Check, test, evaluate, backfill and sync alerting and recording rules.
     #[command(subcommand)]
     Rules(Box<RulesCommand>),
     /// Generate credentials for the auth file (auth.file).

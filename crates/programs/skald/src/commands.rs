@@ -8,6 +8,7 @@ pub(crate) mod config_args;
 pub(crate) mod demo;
 pub(crate) mod health;
 pub(crate) mod restore;
+pub(crate) mod retention;
 pub(crate) mod rules;
 pub(crate) mod serve;
 pub(crate) mod table;

@@ -73,6 +73,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Health(args) => commands::health::run(&args)?,
 
         Command::Tenant(command) => build_runtime()?.block_on(commands::tenant::run(&command))?,
+        Command::Retention(command) => build_runtime()?.block_on(commands::retention::run(command))?,
         Command::Backup(args) => build_runtime()?.block_on(commands::backup::run(&args))?,
         Command::Restore(args) => build_runtime()?.block_on(commands::restore::run(&args))?,
         Command::Table(command) => build_runtime()?.block_on(commands::table::run(command))?,

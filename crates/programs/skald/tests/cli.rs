@@ -82,6 +82,15 @@ to view them: skald query '{app="demo", env="test"}' --from "#;
     assert!(labels.lines().any(|name| name == "app") && labels.lines().any(|name| name == "env"), "{labels}");
     assert_eq!(client_stdout(&server, &["labels", "app"], ""), "demo\n");
     assert_eq!(client_stdout(&server, &["labels", "env", "--selector", r#"{app="demo"}"#], ""), "test\n");
+
+    let series = client_stdout(&server, &["series", "app:demo"], "");
+    assert_eq!(series, "{app=\"demo\", env=\"test\", service_name=\"demo\"}\n");
+    assert!(client_stdout(&server, &["series", "--analyze-labels"], "").starts_with("LABEL"));
+    let stats = client_stdout(&server, &["stats", "app:demo", "--volume", "--by", "env"], "");
+    assert_contains(&stats, &["streams  1\n", "entries  3\n", r#"{env="test"}"#]);
+
+    let csv = client_stdout(&server, &["query", "two", "-o", "csv", "--include-label", "trace_id"], "");
+    assert!(csv.starts_with("timestamp,trace_id,line\r\n") && csv.ends_with("Z,7f,two\r\n"), "{csv}");
 }
 
 #[test]
@@ -197,13 +206,15 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
 
     server.push(&[(now() - 60_000_000_000, "one"), (now() - 60_000_000_000, "two")]);
     let values = "The values of the label app are test.";
-    for command in ["query", "errors"] {
+    for command in ["query", "errors", "patterns", "compare", "cost", "series", "stats"] {
         assert_contains(&said(&[command, "app:shop"]), &["searched: ", "shop", values]);
     }
     for (arguments, expected) in [
         (&["errors", "app:shop", "-o", "json"][..], values),
         (&["query", "--instant", r#"rate({app="test"}[1h]) / rate({app="shop"}[1h])"#], values),
+        (&["compare", "one", "--baseline", "app:shop"], values),
         (&["runs", "--query", "app:shop"], values),
+        (&["delete", "preview", "app:shop", "--since", "1h"], "nothing matches"),
         (&["errors", "three"], "show what is there"),
         (&["errors"], "ignores standard input"),
         (&["labels", "team"], "The stream labels are app, service_name."),

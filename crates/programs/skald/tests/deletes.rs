@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, list_files, now, poll_until, url_encode};
+use crate::support::{Server, list_files, now, poll_until, run, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -226,10 +226,21 @@ fn hides_expired_entries() {
     }
     assert_eq!(server.terminate().0.code(), Some(0));
 
-    // With retention disabled (the default), all entries are visible.
+    let plan = |config: &str, data: &Path| {
+        let output = run(&["retention", "plan", "--config.file", config, "--data", data.to_str().unwrap()]);
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let missing = dir.path().join("missing");
+    plan(file, &missing);
+    assert!(!missing.exists(), "a dry run must not write");
+    let report = plan(file, &data);
+    assert!(report.starts_with("tenant fake\n  retention_period 2h: 2 entries in 2 streams"), "{report}");
+
+    // With retention disabled (the default), all entries are visible, and the plan shows what would be removed.
     let disabled_config = dir.path().join("off.yaml");
     std::fs::write(&disabled_config, limits).unwrap();
     let disabled_config = disabled_config.to_str().unwrap();
+    assert_eq!(plan(disabled_config, &data).split_once("\n\n").unwrap().1, report);
     let mut server = Server::start(&data, &["--config.file", disabled_config]);
     assert!(server.wait_for_log("retention_period has no effect").contains("compactor.retention_enabled"));
     assert_eq!(lines(&server), ["new", "old", "x", "y"]);
@@ -268,5 +279,70 @@ fn rejects_invalid_retention_config() {
         std::fs::write(&file, format!("limits_config:\n  {limits}\n")).unwrap();
         let error = crate::support::expect_failure(&["config", "check", file.to_str().unwrap()]);
         assert!(error.contains(expected), "{limits}: {error}");
+    }
+}
+
+/// Runs `skald delete`, and returns its standard output if it succeeds.
+fn delete_command(server: &Server, arguments: &[&str]) -> Option<String> {
+    let address = format!("--addr=http://{}", server.address());
+    let output = run(&[&["delete"], arguments, &[&address]].concat());
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn command_deletes_only_when_told_and_cancels_that() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let time = now();
+    server.push(&[(time - 2, "kept"), (time - 1, "card=1")]);
+    let delete = |arguments: &[&str]| delete_command(&server, arguments);
+    let query = r#"{app="test"} |= "card=""#;
+
+    assert_eq!(delete(&["create", query, "--since=1h"]), None, "nobody has confirmed");
+    assert_eq!(delete(&["create", query, "--yes"]), None, "the range is missing");
+    assert_eq!(delete(&["create", "card", "--since=1h", "--yes"]), None, "a search needs a preview");
+    assert_eq!(delete(&["create", "", "--since=1h", "--yes"]), None, "the query is missing");
+    assert_eq!(server.lines(), ["kept", "card=1"]);
+
+    let id = delete(&["create", query, "--since=1h", "--yes"]).unwrap();
+    assert_eq!(server.lines(), ["kept"]);
+    assert!(delete(&["list"]).unwrap().contains(id.trim()));
+    delete(&["cancel", id.trim()]).unwrap();
+    assert_eq!(server.lines(), ["kept", "card=1"]);
+}
+
+#[test]
+fn preview_shows_exactly_what_the_request_deletes() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 60 * SECOND;
+    let lines = [
+        "before the range",
+        r#"{"status": 503, "from": "10.0.0.1"}"#,
+        r#"{"status": 200, "from": "192.0.2.1", "level": "info"}"#,
+        r#"{"status": "ok", "from": "nowhere", "app": "other"}"#,
+        "no JSON",
+    ];
+    server.push(&(start - 1..).zip(lines).collect::<Vec<_>>());
+    // The range is no whole number of milliseconds.
+    let from = format!("--from={start}");
+    let to = format!("--to={}", start + 2 * SECOND + 2);
+
+    for (stages, expected) in [
+        ("", 4),
+        (r#"|= "status" # a comment"#, 3),
+        ("| json | status > 500", 1),
+        (r#"| json | drop __error__, __error_details__ | level != "info""#, 2),
+        (r#"| json | from != ip("10.0.0.0/8")"#, 1),
+        (r#"| json | app_extracted = "other""#, 1),
+        (r#"| json | line_format "{{.level}}" != "info""#, 2),
+        (r#"| json | __error__ != """#, 1),
+    ] {
+        let query = format!(r#"{{app="test"}} {stages}"#);
+        let preview = delete_command(&server, &["preview", &query, &from, &to]).unwrap();
+        assert!(preview.contains(&format!("would delete {expected} entr")), "{query}: {preview}");
+
+        let id = delete_command(&server, &["create", &query, &from, &to, "--yes"]).unwrap();
+        let unmentioned: Vec<_> = lines.into_iter().filter(|line| !preview.contains(line)).collect();
+        assert_eq!(server.lines(), unmentioned, "{query}: {preview}");
+        delete_command(&server, &["cancel", id.trim()]).unwrap();
     }
 }

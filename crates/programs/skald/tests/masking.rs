@@ -2,7 +2,9 @@
 
 use serde_json::json;
 
-use crate::support::{Server, assert_contains, files_containing, now, poll_until, replace_file, url_encode};
+use crate::support::{
+    Server, assert_contains, files_containing, now, poll_until, replace_file, run, url_encode,
+};
 
 const JSON: &str = "application/json";
 
@@ -59,7 +61,7 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
 }
 
 #[test]
-fn reloads_rules_with_the_limits() {
+fn previews_rules_and_reloads_them_with_the_limits() {
     let dir = tempfile::tempdir().unwrap();
     let overrides = dir.path().join("overrides.yaml");
     replace_file(&overrides, "overrides: {}");
@@ -71,6 +73,16 @@ fn reloads_rules_with_the_limits() {
         {"name": "health", "query": r#"{app="test"} |= "/health""#, "action": "drop"},
         {"name": "cards", "query": "{}", "action": "mask", "regex": r"card (\d+)"},
     ]);
+    let draft = dir.path().join("rules.yaml");
+    replace_file(&draft, &json!({"ingestion_rules": rules}).to_string());
+    let address = format!("--addr=http://{}", server.address());
+    let preview = run(&["ingestion", "preview", draft.to_str().unwrap(), &address]);
+    assert!(preview.status.success(), "{preview:?}");
+    assert_contains(
+        &String::from_utf8_lossy(&preview.stdout),
+        &["health: would discard 1 of 1", "card <masked>"],
+    );
+
     replace_file(&overrides, &json!({"overrides": {"fake": {"ingestion_rules": rules}}}).to_string());
     poll_until(|| server.get("/runtime_config").1.contains("cards"), || server.log());
     server.push(&[(now(), "GET /health"), (now(), "card 4222")]);
@@ -87,4 +99,19 @@ fn invalid_overrides_with_masks_reject_pushes_instead_of_storing_secrets() {
 
     let push = json!({"streams": [{"stream": {"app": "a"}, "values": [[now().to_string(), token()]]}]});
     assert_eq!(server.post("/loki/api/v1/push", JSON, &push.to_string()).0, 503);
+}
+
+#[test]
+fn preview_keeps_what_a_dropping_rule_cannot_evaluate() {
+    let (dir, server) = Server::start_temp(&[]);
+    server.push(&[(now(), r#"{"level": "debug"}"#), (now(), r#"{"level": "error"}"#), (now(), "no JSON")]);
+    let rule =
+        json!({"name": "noise", "query": r#"{app="test"} | json | level != "error""#, "action": "drop"});
+    let draft = dir.path().join("rules.yaml");
+    replace_file(&draft, &json!({"ingestion_rules": [rule]}).to_string());
+
+    let address = format!("--addr=http://{}", server.address());
+    let preview = run(&["ingestion", "preview", draft.to_str().unwrap(), &address]);
+    let text = String::from_utf8_lossy(&preview.stdout);
+    assert!(text.starts_with("noise: would discard 1 of 2 ") && !text.contains("no JSON"), "{preview:?}");
 }

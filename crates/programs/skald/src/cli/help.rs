@@ -14,10 +14,13 @@ const GROUPS: [Group; 7] = [
         commands: &["demo", "view", "serve", "push", "runs", "errors", "query", "tail"],
     },
     Group { heading: "Operate a server", commands: &["status", "config", "auth", "health"] },
-    Group { heading: "Send logs", commands: &["collect", "import"] },
-    Group { heading: "Explore logs", commands: &["labels", "mcp"] },
+    Group { heading: "Send logs", commands: &["collect", "import", "ingestion"] },
+    Group { heading: "Explore logs", commands: &["patterns", "compare", "labels", "series", "stats", "mcp"] },
     Group { heading: "Alert", commands: &["rules"] },
-    Group { heading: "Manage stored data", commands: &["tenant", "backup", "restore", "table"] },
+    Group {
+        heading: "Manage stored data",
+        commands: &["cost", "retention", "delete", "tenant", "backup", "restore", "table"],
+    },
     Group { heading: "Other", commands: &["version", "completions", "man"] },
 ];
 

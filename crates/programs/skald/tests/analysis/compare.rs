@@ -1,10 +1,10 @@
-//! `/api/v1/compare` and `/api/v1/patterns`.
+//! `/api/v1/compare`, `/api/v1/patterns`, and their commands.
 
 use serde_json::{Value, json};
 use skald_model::time::SECOND;
 
 use super::url;
-use crate::support::{Server, assert_contains, now};
+use crate::support::{self, Server, assert_contains, now};
 
 const MINUTE: i64 = 60 * SECOND;
 const QUERY: &str = r#"{app="shop"}"#;
@@ -147,6 +147,30 @@ fn lists_the_patterns_of_an_incident_and_their_origin() {
     assert_contains(&report["patterns"].to_string(), &["ERROR no route", r#""value":"it's \"new\"""#]);
     let fields = report["fields"].as_array().unwrap();
     assert!(fields.iter().any(|field| field["name"] == "wait" && field["operator"] == ">"), "{fields:?}");
+}
+
+#[test]
+fn commands_print_tables_and_json() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = push_incident(&server);
+    let address = format!("http://{}", server.address());
+    let from = start.to_string();
+    let to = (start + MINUTE).to_string();
+    let run = |arguments: &[&str]| {
+        let output =
+            support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+
+    assert_contains(&run(&["patterns"]), &["11.1%", "ERROR no route", "450 lines"]);
+    let fragments =
+        ["ERROR no route", r#"from pod="it's \"new\"""#, "wait > ", r#"skald query '{pod="it'\''s"#];
+    assert_contains(&run(&["compare", "--queries"]), &fragments);
+    assert_contains(&run(&["compare", "--baseline", QUERY]), &["No differences"]);
+    assert_contains(&run(&["compare", "--baseline-offset", "1d"]), &["the baseline is empty"]);
+    let printed: Value = serde_json::from_str(&run(&["compare", "-o", "json"])).unwrap();
+    assert_eq!(printed, compare(&server, start, &[]));
 }
 
 #[test]

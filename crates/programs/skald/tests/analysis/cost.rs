@@ -1,4 +1,4 @@
-//! `/api/v1/cost`.
+//! `/api/v1/cost` and `skald cost`.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
 use super::url;
-use crate::support::{Server, assert_contains, list_files, now};
+use crate::support::{Server, assert_contains, list_files, now, run};
 
 const MILLISECOND: i64 = SECOND / 1000;
 
@@ -203,4 +203,9 @@ fn selects_groups_and_names_bad_parameters() {
         let (status, body) = server.get(&url("/api/v1/cost", &[(name, value)]));
         assert!(status == 400 && body.contains(&format!("'{name}'")), "{name}={value}: {status} {body}");
     }
+
+    let output = run(&["cost", "--addr", &format!("http://{}", server.address())]);
+    let expected =
+        ["STORED", "not flushed yet", r#"Patterns of {service_name="uploads"}"#, "ingestion_rules:"];
+    assert_contains(&String::from_utf8(output.stdout).unwrap(), &expected);
 }

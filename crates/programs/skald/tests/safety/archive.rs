@@ -37,6 +37,17 @@ fn server_with_retention_keeps_an_archive() {
 }
 
 #[test]
+fn retention_plan_removes_nothing_from_an_archive() {
+    let data = tempfile::tempdir().unwrap();
+    write_archive(data.path());
+
+    let command = ["retention", "plan", "--data", data.path().to_str().unwrap()];
+    let output = crate::support::run(&[&command[..], &RETENTION].concat());
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.starts_with("nothing to remove") && text.contains("is an archive"), "{output:?}");
+}
+
+#[test]
 fn flush_does_not_make_an_archive_live() {
     for arguments in [&[][..], &["--set=no_auth_tenant=other"]] {
         let data = tempfile::tempdir().unwrap();
