@@ -15,7 +15,7 @@ const DEFAULT_SINCE: Since = Since::Duration(Duration::from_secs(3600));
 /// Flags that select a time range.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Time range")]
-pub(crate) struct TimeFlags {
+pub struct TimeFlags {
     /// Lookback from --to (15m, 6h, 7d), or a start time (yesterday, 14:30) [default: 1h]
     #[arg(long, alias = "last", value_name = "DURATION|TIME")]
     pub(crate) since: Option<Since>,
@@ -32,7 +32,7 @@ impl TimeFlags {
     ///
     /// # Errors
     /// Returns an error if a time is invalid or the range is empty.
-    pub(crate) fn range(&self, now: Timestamp) -> anyhow::Result<TimeRange> {
+    pub fn range(&self, now: Timestamp) -> anyhow::Result<TimeRange> {
         let end = match &self.to {
             Some(text) => time::parse_flag("--to", text, now)?,
             None => now,

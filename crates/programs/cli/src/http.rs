@@ -11,10 +11,11 @@ use serde::de::DeserializeOwned;
 use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
 use skald_mcp::Reply;
 use skald_runtime::Backoff;
+use skald_secret::Secret;
 use skald_sender::{EncodedBatch, PUSH_PATH, PushClient};
 use url::Url;
 
-use crate::connection::Settings;
+use crate::connection::{Connection, CredentialFlags, Settings};
 use crate::reporter::Reporter;
 
 /// Request header that makes Skald accept entries of any age. Other servers ignore it.
@@ -61,6 +62,21 @@ impl Client {
         });
         let http = http.context("failed to set up the HTTP client")?.with_base_url(&settings.address);
         Ok(Self { http, settings, tls, reporter })
+    }
+
+    /// Creates a client for `tenant` of a server that the caller started, which takes `token`. Ignores the environment.
+    ///
+    /// # Errors
+    /// Fails if `token` or `tenant` cannot be the value of a header.
+    pub fn for_local_server(
+        address: std::net::SocketAddr,
+        token: &Secret,
+        tenant: &str,
+    ) -> anyhow::Result<Self> {
+        let credentials = CredentialFlags { bearer_token: Some(token.clone()), ..CredentialFlags::default() };
+        let tenant = Some(tenant.to_owned());
+        let connection = Connection { tenant, credentials, ..Connection::for_local_server(address) };
+        Self::new(connection.resolve(|_| None)?, Reporter::new(true))
     }
 
     /// Sends a GET request and returns the response body. Transient failures are retried.
@@ -215,7 +231,7 @@ impl Client {
     }
 
     /// Returns a client for the push endpoint. It retries if the server is unreachable.
-    pub(crate) fn push_client(&self) -> PushClient {
+    pub fn push_client(&self) -> PushClient {
         PushClient {
             http: self.http.clone(),
             url: self.url(PUSH_PATH),
@@ -271,7 +287,6 @@ pub(crate) fn is_timeout(error: &Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::Connection;
 
     #[test]
     fn url_preserves_path_prefix() {

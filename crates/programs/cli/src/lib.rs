@@ -70,9 +70,11 @@ use clap::Subcommand;
 
 pub use connection::{Connection, CredentialFlags, with_scheme};
 pub use console::{confirm, write_stderr, write_stdout};
+pub use flags::TimeFlags;
 pub use http::Client;
 pub use push::Files;
 pub use session::Session;
+pub use time::format_exact as format_time;
 pub use tls::TlsFlags;
 
 use session::is_broken_pipe;

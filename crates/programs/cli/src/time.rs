@@ -128,7 +128,7 @@ pub(crate) fn format_minutes(timestamp: Timestamp, zone: Zone) -> String {
 }
 
 /// Formats a Unix nanosecond timestamp losslessly, as RFC 3339 in UTC with nine fractional digits.
-pub(crate) fn format_exact(timestamp: Timestamp) -> String {
+pub fn format_exact(timestamp: Timestamp) -> String {
     DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, UTC_AS_Z)
 }
 
