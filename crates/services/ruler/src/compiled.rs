@@ -52,10 +52,7 @@ impl CompiledRule {
     fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> anyhow::Result<Self> {
         let expr = parse_expression(&rule.expr)?;
 
-        let mut rule = rule.clone();
-        for (name, value) in &group.labels {
-            rule.labels.entry(name.clone()).or_insert_with(|| value.clone());
-        }
+        let rule = rule.with_default_labels(&group.labels);
 
         let mut annotations = rule.annotations.clone();
         if rule.is_alerting() && alert_lines > 0 {

@@ -230,7 +230,7 @@ pub(crate) fn is_retryable(error: &Error) -> bool {
 }
 
 /// Returns the labels under which a recording rule writes `series`. The rule's labels override those of the series.
-fn recorded_labels(rule: &Rule, series: &Labels) -> Labels {
+pub(crate) fn recorded_labels(rule: &Rule, series: &Labels) -> Labels {
     let mut builder = LabelsBuilder::from_labels(series);
     builder.set("__name__", &rule.record);
     for (name, value) in &rule.labels {

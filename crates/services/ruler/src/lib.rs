@@ -2,7 +2,7 @@
 //! samples through Prometheus remote write.
 //!
 //! [`Ruler`] loads rule groups ([`rules`]) from a rule store ([`store`]) and evaluates them through a
-//! [`QueryClient`].
+//! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_rule`] reports likely mistakes in them.
 //!
 //! # Guarantees
 //! - A restart, a crash, or a handover of a group to another ruler does not resolve or duplicate an alert,
@@ -47,9 +47,11 @@ mod alerts;
 mod channels;
 mod compiled;
 mod config;
+mod dry_run;
 mod endpoint;
 mod evaluator;
 mod group;
+mod lint;
 mod memory;
 mod metrics;
 mod notifier;
@@ -75,9 +77,12 @@ pub use config::{
     AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
     WalConfig, WriteClientConfig,
 };
+pub use dry_run::{ActiveAlert, DryRun, DryRunOptions};
+pub use lint::{lint_rule, selectors};
 pub use overrides::{
     InvalidOverride, redacted_alertmanager_overrides, redacted_channel_overrides,
     redacted_remote_write_overrides,
 };
 pub use query_client::{FrontendQueryClient, QueryClient, Sample};
+pub use remote_write::BackfillWriter;
 pub use ruler::{Dependencies, Ruler};

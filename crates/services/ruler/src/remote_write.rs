@@ -4,6 +4,7 @@
 //! endpoint outage or a ruler restart loses no samples as long as the WAL stays within its age and size
 //! limits.
 
+mod backfill;
 mod client;
 mod failures;
 mod proto;
@@ -26,6 +27,7 @@ use crate::memory::Budget;
 use crate::metrics::WriteMetrics;
 use crate::query_client::Sample;
 use crate::schedule::MILLISECOND;
+pub use backfill::BackfillWriter;
 use client::WriteClient;
 use failures::Failures;
 use proto::{TimeSeries, WriteRequest};

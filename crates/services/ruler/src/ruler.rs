@@ -29,6 +29,7 @@ use crate::metrics::Metrics;
 use crate::notifier::Notifier;
 use crate::query_client::QueryClient;
 use crate::remote_write::RemoteWriter;
+use crate::service::UsageEstimates;
 use crate::state::GroupState;
 use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
 use crate::store::{AllRules, KubernetesRuleWatcher, RuleStore, limit_to_owner};
@@ -80,6 +81,7 @@ pub struct Ruler {
     pub(crate) rules: AllRules,
     pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<LoadedGroup>>>,
     pub(crate) memory: Budget,
+    pub(crate) usage: UsageEstimates,
     pool: Arc<WorkPool>,
     pub(crate) query_client: Arc<dyn QueryClient>,
     external: Arc<ExternalConfig>,
@@ -145,6 +147,7 @@ impl Ruler {
             tenants: Mutex::default(),
             monitor_lag: Default::default(),
             memory,
+            usage: UsageEstimates::default(),
             // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),
             query_client,

@@ -1,15 +1,16 @@
 //! Rule group definitions as they appear in rule files and API requests, with parsing and validation.
 
+pub(crate) mod language;
 mod manifest;
 mod size;
 mod validate;
 mod yaml;
 
 pub(crate) use manifest::parse_spec;
-pub use manifest::{RuleDocument, parse_documents};
+pub use manifest::{RuleDocument, parse_documents, parse_file};
 pub(crate) use validate::parse_expression;
 pub use validate::validate_groups;
-pub use yaml::{parse_file, parse_group, to_yaml};
+pub use yaml::{parse_group, to_yaml};
 pub(crate) use yaml::{parse_memory_bytes, parse_unvalidated_group};
 
 use std::collections::BTreeMap;
@@ -104,6 +105,17 @@ impl Rule {
     /// Returns the rule's `alert` or `record` name.
     pub fn name(&self) -> &str {
         if self.is_alerting() { &self.alert } else { &self.record }
+    }
+
+    /// Returns `true` for a subscription, which examines each line as it arrives instead of querying a range of time.
+    pub fn is_subscription(&self) -> bool {
+        crate::subscription::Mode::for_rule(self).is_some()
+    }
+
+    /// Returns the rule with those of its group's `labels` that it does not set itself.
+    pub(crate) fn with_default_labels(&self, labels: &Pairs) -> Self {
+        let labels = labels.clone().into_iter().chain(self.labels.clone()).collect();
+        Self { labels, ..self.clone() }
     }
 }
 

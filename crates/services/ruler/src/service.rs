@@ -5,6 +5,8 @@
 //!
 //! While the store is unavailable, reads fall back to the groups that this ruler has already loaded.
 
+mod usage;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,8 @@ use crate::ruler::{LoadedGroup, Ruler};
 use crate::rules::{RuleGroup, parse_memory_bytes, parse_unvalidated_group, to_yaml, validate_groups};
 use crate::state::GroupState;
 use crate::store::{NamespaceRules, check_version, group_not_found, namespace_not_found};
+use usage::Usage;
+pub(crate) use usage::UsageEstimates;
 
 /// How long a read waits for the store before it answers from what the ruler has loaded.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -391,6 +395,15 @@ impl Ruler {
         let limits = self.limits.for_tenant(tenant);
         check_limit("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
 
+        let max_groups = limits.ruler_max_rule_groups_per_tenant;
+        let bytes = group.memory_bytes(namespace);
+        if let Some(estimate) = self.usage.add(tenant, bytes)
+            && check_limit("rule groups", max_groups, estimate.groups).is_ok()
+            && memory.definitions.check_total(estimate.bytes).is_ok()
+        {
+            return Ok(());
+        }
+
         let mut others = 0;
         let mut other_bytes = 0;
         let mut replaced_bytes = 0;
@@ -405,10 +418,11 @@ impl Ruler {
                 }
             }
         }
-        check_limit("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)?;
+        // The write may fail, so the estimate also counts the version that it would replace.
+        self.usage.reset(tenant, Usage { groups: others + 1, bytes: other_bytes + replaced_bytes + bytes });
+        check_limit("rule groups", max_groups, others + 1)?;
 
         // A change that does not grow the group is always allowed, so that a tenant over its share can recover.
-        let bytes = group.memory_bytes(namespace);
         if bytes > replaced_bytes { memory.definitions.check_total(other_bytes + bytes) } else { Ok(()) }
     }
 }

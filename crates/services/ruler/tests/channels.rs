@@ -1,8 +1,5 @@
 //! Delivery to a channel on simulated time: through crashes, handovers and outages, and in a storm.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

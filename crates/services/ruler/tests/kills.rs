@@ -7,9 +7,6 @@
 //!
 //! `SKALD_RULER_SEED=7 SKALD_RULER_SECONDS=300` runs one seed with five minutes of faults.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;

@@ -1,9 +1,6 @@
 //! Rule group handover: the new owner writes stale markers for series that the previous owner wrote, and a ruler that
 //! was cut off does not repeat the evaluations of the one that took over.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![allow(clippy::disallowed_methods, reason = "tests may spawn tasks")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Isolation within one ruler: memory and scheduling between tenants, and label policies within a tenant.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -27,7 +25,7 @@ const MANY: &str = r#"count_over_time({app="many"}[1m])"#;
 const SLOW: &str = r#"count_over_time({app="slow"}[1m])"#;
 
 #[derive(Default)]
-struct MockQueryClient {
+pub(crate) struct MockQueryClient {
     slow_queries: AtomicUsize,
 }
 
@@ -69,8 +67,8 @@ impl QueryClient for MockQueryClient {
     }
 }
 
-fn start_ruler(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Arc<Ruler> {
-    let dependencies = Dependencies {
+pub(crate) fn dependencies(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Dependencies {
+    Dependencies {
         feed: None,
         transport: None,
         accounts: None,
@@ -84,7 +82,11 @@ fn start_ruler(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Arc
         rules: Arc::new(BucketRuleStore::new(store.clone())),
         kubernetes: None,
         state_storage: store.clone(),
-    };
+    }
+}
+
+fn start_ruler(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Arc<Ruler> {
+    let dependencies = dependencies(store, query_client);
     let config = Config { memory_budget: 4 << 20, ..Config::default() };
     let tasks = Tasks::new();
     let ruler = Ruler::new(&config, dependencies, &tasks, &Registry::new()).unwrap();

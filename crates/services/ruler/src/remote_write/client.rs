@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::StatusCode;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
@@ -19,7 +17,7 @@ use skald_secret::SecretUrl;
 use url::Url;
 
 use super::failures::Step;
-use super::proto::{Label, TimeSeries, WriteRequest};
+use super::proto::{Label, TimeSeries, WriteRequest, compress, protocol_headers};
 use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
 use crate::endpoint::{ORG_ID, org_id, post, request_error};
@@ -79,11 +77,7 @@ impl WriteClient {
         let authorization = credentials.authorization(&url, config.remote_timeout)?;
         strip_userinfo(&mut url);
 
-        let mut headers = HeaderMap::from_iter([
-            (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
-            (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
-            (HeaderName::from_static("x-prometheus-remote-write-version"), HeaderValue::from_static("0.1.0")),
-        ]);
+        let mut headers = protocol_headers();
         if add_org_id_header {
             headers.insert(ORG_ID, org_id(tenant)?);
         }
@@ -236,9 +230,7 @@ impl WriteClient {
     /// Fails on a non-retryable error.
     async fn send_with_retries(&self, series: &[TimeSeries]) -> Result<(), Error> {
         let samples = series.len() as u64;
-        let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
-        let compressed = snap::raw::Encoder::new().compress_vec(&request);
-        let body = Bytes::from(compressed.map_err(|e| request_error(&self.url, &e))?);
+        let body = compress(series).map_err(|e| request_error(&self.url, &e))?;
 
         let backoff = Backoff { min: self.queue.min_backoff, max: self.queue.max_backoff };
         let mut failures = 0;
@@ -313,6 +305,7 @@ fn relabel(relabeling: &Relabeling, series: TimeSeries) -> Option<TimeSeries> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use std::collections::HashMap;
 
     use axum::Router;

@@ -1,5 +1,8 @@
 //! Protobuf messages of the Prometheus remote write protocol, version 0.1.0.
 
+use bytes::Bytes;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use prost::Message as _;
 use skald_model::Labels;
 use skald_model::label_text::ascii_name;
 
@@ -52,4 +55,19 @@ impl TimeSeries {
     pub(crate) fn first_timestamp(&self) -> Option<i64> {
         self.samples.first().map(|sample| sample.timestamp)
     }
+}
+
+/// Returns the headers that every request has.
+pub(super) fn protocol_headers() -> HeaderMap {
+    HeaderMap::from_iter([
+        (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
+        (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
+        (HeaderName::from_static("x-prometheus-remote-write-version"), HeaderValue::from_static("0.1.0")),
+    ])
+}
+
+/// Returns the body of a request with `series`.
+pub(super) fn compress(series: &[TimeSeries]) -> Result<Bytes, snap::Error> {
+    let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
+    snap::raw::Encoder::new().compress_vec(&request).map(Bytes::from)
 }

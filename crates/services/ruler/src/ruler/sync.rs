@@ -27,6 +27,10 @@ use crate::subscription::{BUILT_IN_NAMESPACE, built_in_group};
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_SYNCS: usize = 8;
+/// A sync reads all groups of its tenant. The next one waits this many times as long as it took, up to [`MAX_SYNC_PAUSE`], so that
+/// a series of uploads shares its syncs.
+const SYNC_PAUSE_FACTOR: u32 = 20;
+const MAX_SYNC_PAUSE: Duration = Duration::from_secs(1);
 
 /// A tenant's groups, as definitions or compiled, and the errors in loading them so far.
 #[derive(Default)]
@@ -123,8 +127,10 @@ impl Ruler {
 
     /// Syncs one tenant once one of `permits` is free, and reports the groups that failed to load.
     async fn sync_and_report(&self, tenant: TenantId, as_of: AsOf, permits: &Semaphore) -> FinishedSync {
-        let _permit = permits.acquire().await;
+        let permit = permits.acquire().await;
+        let started = Instant::now();
         let result = self.sync_tenant(&tenant, as_of).await;
+        drop(permit);
 
         let mut errors: Vec<_> = result.iter().flatten().map(ToString::to_string).collect();
         for error in &errors {
@@ -136,6 +142,9 @@ impl Ruler {
         gauge.set(i64::from(errors.is_empty()));
         self.load_errors.set(Some(&tenant), &errors, self.context.clock.now());
 
+        if result.is_ok() {
+            tokio::time::sleep(MAX_SYNC_PAUSE.min(SYNC_PAUSE_FACTOR * started.elapsed())).await;
+        }
         FinishedSync { tenant, error: result.err() }
     }
 

@@ -54,16 +54,6 @@ pub(crate) fn parse_memory_bytes(text: &str) -> usize {
     COPIES_OF_TEXT * text.len() + NODE_BYTES * separators
 }
 
-/// Parses and validates a rule file.
-///
-/// # Errors
-/// Fails on malformed YAML, unknown keys or invalid rules.
-pub fn parse_file(text: &str) -> anyhow::Result<Vec<RuleGroup>> {
-    let file = yaml::parse_first(text, Options::default())?;
-    reject_unknown_fields(&file)?;
-    parse_groups(&file)
-}
-
 /// Deserializes and validates the groups of a rule file or of a Kubernetes object's `spec`.
 pub(super) fn parse_groups(node: &Node) -> anyhow::Result<Vec<RuleGroup>> {
     let RuleFile { groups } = RuleFile::deserialize(node)?;
@@ -133,6 +123,7 @@ pub(super) mod duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::parse_file;
 
     const RULE: &str = "rules:\n- alert: A\n  expr: 'count_over_time({a=\"b\"}[5m]) > 0'\n";
 

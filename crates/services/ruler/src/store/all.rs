@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skald_model::{Result, TenantId};
+use skald_model::{Kind, Result, TenantId};
 use skald_rpc::rules::Accounts;
 
 use super::{AsOf, KubernetesRuleWatcher, NamespaceRules, RuleStore};
@@ -46,14 +46,21 @@ impl AllRules {
         namespace: &str,
         name: &str,
     ) -> Result<Arc<RuleGroup>> {
-        if self.kubernetes.is_some()
-            && let Some(Ok(groups)) = self.groups(tenant).await?.remove(namespace)
-            && let Some(group) = groups.into_iter().find(|group| group.name == name)
-        {
+        let find = |namespaces: BTreeMap<String, NamespaceRules>| {
+            namespaces.get(namespace)?.iter().flatten().find(|group| group.name == name).cloned()
+        };
+        let objects = self.kubernetes.iter().flat_map(|kubernetes| kubernetes.namespaces(tenant));
+        if let Some(group) = find(objects.collect()) {
             return Ok(group);
         }
 
-        let mut group = self.store.group(tenant, namespace, name).await?;
+        let mut group = match self.store.group(tenant, namespace, name).await {
+            // Files cannot be read by group, as in Loki. Beside Kubernetes objects they can, through a listing.
+            Err(error) if self.kubernetes.is_some() && error.kind == Kind::InvalidArgument => {
+                find(self.store.groups_as_of(tenant, AsOf::Now).await?).ok_or(error)?
+            }
+            result => result?,
+        };
         self.limit(tenant, &mut group);
         Ok(group)
     }

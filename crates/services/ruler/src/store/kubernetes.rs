@@ -3,7 +3,6 @@
 //!
 //! Each object is its own rule namespace, so an invalid object does not affect the others.
 
-mod language;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +22,7 @@ use skald_runtime::Clock;
 
 use super::{NamespaceError, NamespaceRules};
 use crate::config::{KubernetesConfig, Tenancy};
-use crate::rules::parse_spec;
+use crate::rules::{language, parse_spec};
 
 /// A custom resource kind that contains rules.
 struct ObjectKind {
@@ -63,9 +62,6 @@ static KINDS: [ObjectKind; 3] = [
 
 /// The annotation that sets an object's tenant, unless `spec.tenantID` does.
 const TENANT_ANNOTATION: &str = "skald/tenant";
-
-/// With the value `logql`, this label declares all rules in an object to be LogQL.
-const LANGUAGE_LABEL: &str = "rules";
 
 /// How often to check whether a missing CRD has been installed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
@@ -125,7 +121,7 @@ struct RuleObject {
 impl RuleObject {
     /// Removes PromQL groups. Returns `false` if no LogQL group remains.
     fn retain_log_groups(&mut self) -> bool {
-        if self.metadata.labels.get(LANGUAGE_LABEL).is_some_and(|value| value == "logql") {
+        if self.metadata.labels.get(language::LABEL).is_some_and(|value| value == language::LOGQL) {
             return true;
         }
         let Some(Value::Array(groups)) = self.spec.get_mut("groups") else { return false };

@@ -6,10 +6,27 @@ use serde_json::Value;
 
 use crate::rules::parse_expression;
 
+/// With the value [`LOGQL`], this label declares all rules in an object to be LogQL.
+pub(crate) const LABEL: &str = "rules";
+pub(crate) const LOGQL: &str = "logql";
+
 /// Returns `true` if any rule in the JSON rule group has a LogQL query.
-pub(super) fn has_log_query(group: &Value) -> bool {
+pub(crate) fn has_log_query(group: &Value) -> bool {
     let Some(rules) = group["rules"].as_array() else { return false };
     rules.iter().filter_map(|rule| rule["expr"].as_str()).any(is_log_query)
+}
+
+/// Returns `true` if the `queries` of a group are meant for Prometheus. The mistakes in a file must be reported, so unlike
+/// [`has_log_query`], this takes an invalid query for LogQL if it has a selector without a metric name.
+pub(super) fn is_promql_group(queries: &[&str]) -> bool {
+    let may_read_logs = |expr: &&str| is_log_query(expr) || has_bare_selector(&strip_literals(expr));
+    !queries.iter().any(may_read_logs) && queries.iter().any(|expr| parse_expression(expr).is_err())
+}
+
+fn has_bare_selector(code: &str) -> bool {
+    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
+    let mut prefixes = code.match_indices('{').map(|(offset, _)| code[..offset].trim_end());
+    !code.contains("__name__") && prefixes.any(|prefix| !prefix.ends_with(is_name))
 }
 
 /// PromQL has no `|`, so a pipe marks a query as LogQL even if it is invalid; its parse error is reported
