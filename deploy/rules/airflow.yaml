@@ -1,4 +1,4 @@
-# Alerts on Airflow logs in the `airflow` namespace. AirflowDAGFailure is in runs.yaml.
+# Alerts on Airflow logs in the `airflow` namespace. AirflowDAGFailure is in runs.yaml. Tests: tests/airflow.yaml.
 groups:
 - name: airflow
   rules:

@@ -1,4 +1,4 @@
-# An alert on MLflow's server in the `ml-platform` namespace. MLflowExperimentFailed is in runs.yaml.
+# An alert on MLflow's server in the `ml-platform` namespace. MLflowExperimentFailed is in runs.yaml. Tests: tests/mlflow.yaml.
 groups:
 - name: mlflow
   rules:

@@ -1,5 +1,5 @@
 # Subscriptions to the incidents of runs, and an alert on nodes. Alertmanager gets the labels `run`, `status`, `owner` and `category` to route by.
-# The channel `default` hears of runs without this file. Tests: `cargo system-test dashboards`.
+# The channel `default` hears of runs without this file. Tests: tests/runs.yaml, and `cargo system-test dashboards`.
 groups:
 - name: runs
   interval: 15s

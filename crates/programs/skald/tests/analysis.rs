@@ -1,7 +1,6 @@
 //! Tests of the analysis endpoints against the real binary.
 
 mod airflow;
-mod bundled_rules;
 mod compare;
 mod cost;
 mod curves;

@@ -20,6 +20,7 @@ mod push_input;
 mod push_job;
 mod push_outage;
 mod rotations;
+mod rules;
 mod rules_sync;
 mod safety;
 mod serve;

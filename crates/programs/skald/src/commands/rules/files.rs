@@ -1,6 +1,6 @@
 //! Loads rule files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
 use skald_ruler::rules::{RuleGroup, parse_documents};
@@ -19,13 +19,36 @@ pub(super) struct RuleFile {
     pub(super) groups: Vec<NamespacedGroup>,
 }
 
+/// Returns the groups of all files, without their namespaces.
+///
+/// # Errors
+/// Same as [`read_file`].
+pub(super) fn read_groups(paths: &[PathBuf]) -> Result<Vec<RuleGroup>> {
+    let mut groups = vec![];
+    for path in paths {
+        groups.extend(read_file(path)?.groups.into_iter().map(|namespaced| namespaced.group));
+    }
+    Ok(groups)
+}
+
 /// Reads a rule file. The namespace of its groups defaults to the file's name without its extension.
 ///
 /// # Errors
 /// Fails if the file cannot be read or is invalid.
 pub(super) fn read_file(path: &Path) -> Result<RuleFile> {
     let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))?;
-    let documents = parse_documents(&text).map_err(|error| anyhow!("{}: {error}", path.display()))?;
+    parse(path, &text).map_err(|error| anyhow!("{}: {error}", path.display()))
+}
+
+/// Parses the `text` of the file at `path`, and names the groups that it skips on stderr.
+///
+/// # Errors
+/// Fails if the text is invalid.
+pub(super) fn parse(path: &Path, text: &str) -> Result<RuleFile> {
+    let documents = parse_documents(text)?;
+    for name in documents.iter().flat_map(|document| &document.promql_groups) {
+        skald_cli::write_stderr(&format!("note: {}: skipping the PromQL group {name}", path.display()));
+    }
     let file_stem = path.file_stem().unwrap_or_default().to_string_lossy();
 
     let mut file = RuleFile::default();

@@ -17,7 +17,7 @@ use super::RuleFiles;
 use super::files::{NamespacedGroup, read_file};
 
 /// The ruler loads new rules in the background. This is how often and how long the command waits for that.
-const LOAD_CHECKS: usize = 20;
+const LOAD_CHECKS: usize = 30;
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `skald rules diff` and `skald rules sync`.
@@ -55,7 +55,7 @@ struct GroupId {
 type Groups = BTreeMap<GroupId, RuleGroup>;
 
 /// The alerting rules of a group that the ruler has loaded.
-#[derive(Clone, Deserialize)]
+#[derive(Deserialize)]
 struct LoadedGroup {
     file: String,
     name: String,
@@ -63,7 +63,7 @@ struct LoadedGroup {
     warning: Option<String>,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Deserialize)]
 struct LoadedRule {
     #[serde(default)]
     labels: Pairs,
@@ -83,7 +83,10 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
         let file = read_file(path)?;
         namespaces.extend(file.namespaces);
         for NamespacedGroup { namespace, group } in file.groups {
-            desired.insert(GroupId { namespace, name: group.name.clone() }, group);
+            let id = GroupId { namespace, name: group.name.clone() };
+            let is_unique = desired.get(&id).is_none_or(|earlier| *earlier == group);
+            ensure!(is_unique, "{}: the group {}/{} is defined twice", path.display(), id.namespace, id.name);
+            desired.insert(id, group);
         }
     }
     ensure!(
@@ -123,7 +126,7 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
 /// Returns the ruler's warnings about the `desired` groups, each with the names of those that it concerns. They are
 /// advice, so an error is only printed.
 async fn fetch_warnings(client: &Client, desired: &Groups) -> BTreeMap<String, Vec<String>> {
-    let alerting: Vec<_> =
+    let alerting: BTreeMap<_, _> =
         desired.iter().filter(|(_, group)| group.rules.iter().any(Rule::is_alerting)).collect();
     let mut warnings = BTreeMap::<_, Vec<_>>::new();
     if alerting.is_empty() {
@@ -136,9 +139,7 @@ async fn fetch_warnings(client: &Client, desired: &Groups) -> BTreeMap<String, V
             skald_cli::write_stderr("warning: failed to ask the ruler for its warnings about the rules");
             break;
         };
-        let find =
-            |(id, group): &(&GroupId, &RuleGroup)| groups.iter().find(|loaded| loaded.is(id, group)).cloned();
-        loaded = alerting.iter().filter_map(find).collect();
+        loaded = groups.into_iter().filter(|loaded| loaded.is_among(&alerting)).collect();
         if loaded.len() == alerting.len() {
             break;
         }
@@ -161,14 +162,15 @@ async fn fetch_loaded_groups(client: &Client) -> Option<Vec<LoadedGroup>> {
 }
 
 impl LoadedGroup {
-    /// Returns `true` if this is `group`, as far as its warning depends on that.
-    fn is(&self, id: &GroupId, group: &RuleGroup) -> bool {
+    /// Returns `true` if this is one of `groups`, as far as its warning depends on that.
+    fn is_among(&self, groups: &BTreeMap<&GroupId, &RuleGroup>) -> bool {
+        let id = GroupId { namespace: self.file.clone(), name: self.name.clone() };
+        let Some(group) = groups.get(&id) else { return false };
+
         let labels =
             |rule: &Rule| group.labels.clone().into_iter().chain(rule.labels.clone()).collect::<Pairs>();
         let expected = group.rules.iter().filter(|rule| rule.is_alerting()).map(labels);
-        self.file == id.namespace
-            && self.name == id.name
-            && expected.eq(self.rules.iter().map(|rule| rule.labels.clone()))
+        expected.eq(self.rules.iter().map(|rule| rule.labels.clone()))
     }
 }
 
