@@ -27,7 +27,7 @@ use self::script::Outcome;
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The documents, relative to the repository root.
-    #[arg(default_values = ["README.md", "docs/getting-started.md", "docs/api-tour.md", "docs/logql.md", "docs/sql.md", "docs/archive.md", "docs/teams.md", "docs/api.md", "docs/ingestion.md", "docs/search.md", "docs/states.md", "docs/collector-reference.md", "docs/masking.md"])]
+    #[arg(default_values = ["README.md", "docs/getting-started.md", "docs/api-tour.md", "docs/logql.md", "docs/sql.md", "docs/archive.md", "docs/teams.md", "docs/api.md", "docs/ingestion.md", "docs/search.md", "docs/states.md", "docs/collector-reference.md", "docs/masking.md", "docs/testing-rules.md"])]
     documents: Vec<PathBuf>,
     /// Fail if a block is skipped because a required tool is missing.
     #[arg(long)]
