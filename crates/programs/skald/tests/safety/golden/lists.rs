@@ -14,6 +14,10 @@ pub(super) const LISTS: Fixture = Fixture { name: "lists", since: "0.4.0", write
 /// It looks like the name of a metric.
 const LOKI_STRICT_SETTING: &str = "loki_strict";
 
+/// The help indents a command by this much, and a flag by at most that much.
+const COMMAND_INDENT: usize = 2;
+const FLAG_INDENT: usize = 6;
+
 fn current_lists() -> [(&'static str, Vec<String>); 6] {
     [
         ("grpc-schema.txt", grpc_schema()),
@@ -45,6 +49,66 @@ fn nothing_was_removed_or_changed() {
         }
     }
     assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
+}
+
+/// Unlike the lists of a release, this one grows between releases, so it also guards what is not released yet.
+#[test]
+fn no_command_or_flag_was_removed() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands.txt");
+    let current: BTreeSet<_> = commands_and_flags(&[]).into_iter().collect();
+    let listed: BTreeSet<_> = read_text(&file).lines().map(str::to_owned).collect();
+
+    let missing: Vec<_> = listed.difference(&current).map(String::as_str).collect();
+    assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
+
+    if std::env::var_os(WRITE_VARIABLE).is_some() {
+        write_file(&file, (Vec::from_iter(current).join("\n") + "\n").as_bytes());
+    } else {
+        assert!(!listed.is_empty(), "{} is empty", file.display());
+    }
+}
+
+/// Returns `command` and the commands below it, with the flags and the choices of their values that the help shows.
+fn commands_and_flags(command: &[&str]) -> Vec<String> {
+    let output = run(&[command, &["-h"]].concat());
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    let help = String::from_utf8(output.stdout).unwrap();
+    let name = [&["skald"], command].concat().join(" ");
+
+    let mut lines = vec![name.clone()];
+    let mut heading = "";
+    let mut flag = "";
+    for row in help.lines() {
+        let text = row.trim_start();
+        let indent = row.len() - text.len();
+        let term = text.split("  ").next().unwrap();
+        // The top level lists its commands under the headings of tasks.
+        let is_command = heading == "Commands:" || (command.is_empty() && heading != "Quick start:");
+
+        if indent == 0 {
+            heading = row;
+        } else if indent <= FLAG_INDENT && term.starts_with('-') {
+            for word in term.split([' ', ',', '=', '[']).filter(|word| word.starts_with('-')) {
+                flag = word;
+                lines.push(format!("{name} {flag}"));
+            }
+        } else if indent == COMMAND_INDENT && is_command && term != "help" {
+            lines.extend(commands_and_flags(&[command, &[term]].concat()));
+        }
+
+        if heading != "Arguments:" {
+            lines.extend(bracketed(text, "[possible values: ").map(|value| format!("{name} {flag} {value}")));
+            let aliases = bracketed(text, "[alias: ").chain(bracketed(text, "[aliases: "));
+            lines.extend(aliases.map(|alias| format!("{name} {alias}")));
+        }
+    }
+    lines
+}
+
+/// Returns the items of a list such as `[possible values: a, b]`.
+fn bracketed<'a>(text: &'a str, opening: &str) -> impl Iterator<Item = &'a str> {
+    let list = text.split_once(opening).and_then(|(_, rest)| rest.split_once(']'));
+    list.into_iter().flat_map(|(items, _)| items.split(", "))
 }
 
 /// Names are not on the wire, but they reveal two fields of one type that have swapped their numbers.
