@@ -38,6 +38,8 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
         ("/loki/api/v1/push", JSON, loki.to_string()),
         ("/otlp/v1/logs", JSON, otlp.to_string()),
         ("/insert/lines", "text/plain", line("text")),
+        ("/insert/jsonline", JSON, json!({"message": line("jsonline")}).to_string()),
+        ("/_bulk", JSON, format!("{}\n{}\n", json!({"create": {"_id": token}}), json!({"m": line("bulk")}))),
     ];
     for (path, media_type, body) in pushes {
         let (status, text) = server.post(path, media_type, &body);
@@ -49,7 +51,8 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
 
     let entries = all_entries(&server);
     assert_contains(&entries, &["loki uses <masked>", "otlp uses <masked>", "text uses <masked>"]);
-    assert_eq!(entries.lines().count(), 3, "{entries}");
+    assert_contains(&entries, &["jsonline uses <masked>", "bulk uses <masked>"]);
+    assert_eq!(entries.lines().count(), 5, "{entries}");
 
     let metrics = server.get("/metrics").1;
     assert_contains(&metrics, &["skald_ingestion_rule_entries_total{"]);

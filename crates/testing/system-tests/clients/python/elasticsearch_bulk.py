@@ -13,8 +13,7 @@ INDEX = "elasticsearch-python"
 base, count = sys.argv[1], int(sys.argv[2])
 start = int(datetime.datetime.now(datetime.UTC).timestamp()) - count - 60
 documents = [
-    {"@timestamp": datetime.datetime.fromtimestamp(start + number, datetime.UTC), "message": f"line {number:04}"}
-    for number in range(count)
+    {"@timestamp": datetime.datetime.fromtimestamp(start + number, datetime.UTC), "message": f"line {number:04}"} for number in range(count)
 ]
 
 client = Elasticsearch(base)
