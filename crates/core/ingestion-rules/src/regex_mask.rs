@@ -13,6 +13,7 @@ use skald_regex::Regex;
 const MAX_MATCHES: usize = 1000;
 /// A class with this many letters and digits is the cases of one letter.
 const MAX_FIXED_CHARS: usize = 4;
+const CREDENTIAL_WORDS: [&str; 5] = ["passw", "pwd", "secret", "token", "key"];
 
 #[derive(Debug)]
 pub(crate) struct RegexMask {
@@ -77,9 +78,38 @@ fn selecting_groups(hir: &Hir, whole: &Hir) -> Option<Vec<usize>> {
             selecting_groups(&optional.sub, whole).map(|_| Vec::new())
         }
         HirKind::Repetition(_) => None,
+        HirKind::Concat(parts) if selects_only_a_name(parts) => Some(Vec::new()),
         kind => Some(
             kind.subs().iter().map(|sub| selecting_groups(sub, whole)).collect::<Option<Vec<_>>>()?.concat(),
         ),
+    }
+}
+
+/// Returns `true` for a sequence such as `(\w*password\w*)=\S+`, whose last group is a credential's name, and not its value.
+fn selects_only_a_name(parts: &[Hir]) -> bool {
+    let Some(last) = parts.iter().rposition(|part| part.properties().explicit_captures_len() > 0) else {
+        return false;
+    };
+    let rest = &parts[last + 1..];
+    let separates = |part: &Hir| fixed_letters(part).contains(['=', ':']);
+    spells_credential(&parts[last])
+        && rest.iter().skip_while(|part| !separates(part)).any(varies_outside_groups)
+}
+
+/// Returns `true` if the fixed letters of `hir` have one of the [`CREDENTIAL_WORDS`].
+fn spells_credential(hir: &Hir) -> bool {
+    let letters = fixed_letters(hir).to_lowercase();
+    CREDENTIAL_WORDS.iter().any(|word| letters.contains(word))
+}
+
+fn fixed_letters(hir: &Hir) -> String {
+    match hir.kind() {
+        HirKind::Literal(literal) => String::from_utf8_lossy(&literal.0).into_owned(),
+        // Without regard to case, each letter is a class.
+        HirKind::Class(Class::Unicode(class)) if is_fixed(hir) => {
+            class.iter().take(1).map(|range| range.start()).collect()
+        }
+        kind => kind.subs().iter().map(fixed_letters).collect(),
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use skald_regex::{Mode, Regex};
 
 /// In each, the group is the credential. [`FRAGMENTS`] has the words in angle brackets.
-const PATTERNS: [&str; 17] = [
+const PATTERNS: [&str; 23] = [
     // Connection strings
     r"\b[\w.-]+:(<WORD>)@(?:tcp|unix)\(",
     r"(?i)(?:\bjdbc:oracle:\w+:|\bsqlplus<GAP>)[\w$#]+/(<WORD>)@",
@@ -19,7 +19,12 @@ const PATTERNS: [&str; 17] = [
     r"(?:(?:\b|_)(?i:pw)|[a-z]P(?:ass|w))<QUOTE>? *[=:] *<QUOTE>(<QUOTED>)",
     r"(?i)_pw=(<WORD>)",
     r"(?i)auth(?:=\(|\()<QUOTE>[\w.@-]+<QUOTE>, ?<QUOTE>(<QUOTED>)",
+    r"(?i)\b(?:with|using) password:? +([^\s'\x22\\]*[\d!#$%&*@][^\s'\x22\\]*)",
+    r"\.login\(<QUOTE>[\w.@+-]+<QUOTE>, ?<QUOTE>(<QUOTED>)",
+    // The errors of pydantic name the field in the line above its value.
+    r"(?i)(?:password|secret|token|api_key)\w*(?:\s|\\n)[^\[]{0,200}\[type=\w+, input_value=<QUOTE>(<QUOTED>)",
     // Commands
+    r"\bwandb<GAP>login<GAP>(?:--\w+<GAP>)*([\w-]{30,})",
     r"\bcurl<ARGUMENTS>(?:-u|--user)<GAP>[\w.@-]*:(<WORD>)",
     r"\b(?:docker|podman|registry|oc|az)<GAP>login<ARGUMENTS>-p<GAP>(<WORD>)",
     r"\b(?:mysql|mysqldump|mysqladmin|mariadb)<ARGUMENTS>-p(<WORD>)",
@@ -27,7 +32,10 @@ const PATTERNS: [&str; 17] = [
     r"\bredis-cli<ARGUMENTS>-a<GAP>(<WORD>)",
     // Sessions, and addresses that authorize their holder
     r"(?i)\bcookie<QUOTE>?: ?<QUOTE>?([\w.-]+=<QUOTED>)",
-    r"\bdiscord(?:app)?\.com/api/webhooks/\d+/([\w-]{20,})",
+    // Python's `requests` names the host and the path apart.
+    r"/api/webhooks/\d+/([\w-]{20,})",
+    r"/services/T[A-Z0-9]+/B[A-Z0-9]+/(\w{20,})",
+    r"(?i)[?&](?:key|appid|app_key|code|auth)=([\w-]{20,})",
     r"\bwebhook\.office\.com/webhookb2/(<WORD>)",
     r"(?:\b|bot)\d{8,12}:(AA[\w-]{30,})",
 ];

@@ -169,6 +169,13 @@ fn masks_what_only_a_phrase_gives_away() {
         "sshpass -p '§' ssh node; redis-cli -h cache -a §",
         "{'Cookie': 'theme=dark; session=§'}",
         "https://discord.com/api/webhooks/1234/§§",
+        "Pool(host='discord.com', port=443): Max retries exceeded with url: /api/webhooks/1234/§§ (Caused by",
+        "Pool(host='hooks.slack.com', port=443): Max retries exceeded with url: /services/T01AB/B01CD/§§ (Caused by",
+        "403 for url: https://maps.example.com/v1?q=a&key=§§&x=1",
+        "Command '['wandb', 'login', '--relogin', '§§§']' returned non-zero exit status 1.",
+        "login failed for user ada with password §",
+        "smtp.login(\"ada@example.com\", \"§\")",
+        "db_password\n  Input should be an integer [type=int_parsing, input_value='§', input_type=str]",
         "https://api.telegram.org/bot123456789:AA§§§/sendMessage",
     ] {
         let line = phrase.replace('§', "Zq7xKp9vLm");
