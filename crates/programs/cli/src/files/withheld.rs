@@ -9,6 +9,11 @@ use super::decode::{decode_file, open_zip};
 /// How much of a file is searched for a private key, which may follow a chain of certificates.
 const KEY_SAMPLE_BYTES: u64 = 16 << 10;
 
+/// Words that mark a file of credentials anywhere in its name.
+const CREDENTIAL_WORDS: [&str; 5] = ["accesskeys", "credentials", "kubeconfig", "secret", "secrets"];
+/// Words that mark one only between dots, because the names of logs have them too, as in `env_setup.txt`.
+const CREDENTIAL_PARTS: [&str; 6] = ["env", "netrc", "pgpass", "tfstate", "tfvars", "token"];
+
 /// Why a file that nobody named is not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Withheld {
@@ -78,6 +83,7 @@ fn has_credentials(path: &Path) -> bool {
         || serde_json::from_str::<serde_json::Value>(text).is_ok_and(|json| json["private_key"].is_string());
     (is_pem && text.contains("PRIVATE KEY"))
         || text.starts_with("PuTTY-User-Key-File")
+        || (text.starts_with("apiVersion: v1") && text.contains("certificate-authority"))
         || is_service_account()
 }
 
@@ -85,10 +91,11 @@ fn has_credentials(path: &Path) -> bool {
 fn is_named_for_credentials(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let has_part = |parts: &[&str]| name.split('.').any(|part| parts.contains(&part));
-    let is_in_secrets = path.parent().is_some_and(|parent| parent.ends_with("secrets"));
-    (is_in_secrets
-        || has_part(&["env", "credentials", "secret", "secrets", "kubeconfig", "tfvars", "tfstate"]))
-        && !has_part(&["log", "out", "err", "jsonl"])
+    let has_word = name.split(['.', '_', '-', ' ']).any(|word| CREDENTIAL_WORDS.contains(&word));
+    let directory =
+        path.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().to_lowercase();
+    let is_in_secrets = ["secret", "secrets"].contains(&directory.as_str());
+    (is_in_secrets || has_word || has_part(&CREDENTIAL_PARTS)) && !has_part(&["log", "out", "err", "jsonl"])
 }
 
 #[cfg(test)]
@@ -97,10 +104,20 @@ mod tests {
 
     #[test]
     fn a_log_may_be_named_after_secrets() {
-        for path in ["secrets/db_password", "secrets.yaml", "env.production", "prod.env.bak"] {
+        for path in [
+            "Secret/db",
+            "secrets/db_password",
+            "secrets.yaml",
+            "env.production",
+            "prod.env.bak",
+            "client_secret_1.json",
+            "aws-credentials",
+            "ada_accessKeys.csv",
+            "token",
+        ] {
             assert!(is_named_for_credentials(Path::new(path)), "{path}");
         }
-        for path in ["secrets/app.log.1", "env.log", "environment"] {
+        for path in ["secrets/app.log.1", "env.log", "environment", "env_setup.txt", "secret_sharing.out"] {
             assert!(!is_named_for_credentials(Path::new(path)), "{path}");
         }
     }
