@@ -28,6 +28,7 @@ mod label_summary;
 mod line_index;
 pub mod merge;
 mod meta;
+pub(crate) mod outdated;
 pub(crate) mod page;
 mod predicate;
 mod pushes;

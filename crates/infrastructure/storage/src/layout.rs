@@ -96,10 +96,6 @@ contents! {
     DayIndexes: "_skald/days", Tenant, QuotesLogs, Omitted;
     /// Stored results of metric queries.
     Aggregates: "_skald/aggregates", Tenant, QuotesLogs, Omitted;
-    /// The fields that queries used. Only versions up to 0.3 wrote these.
-    FieldUsage: "_skald/fields", Tenant, QuotesLogs, Omitted;
-    /// The range aggregations that queries used. Only versions up to 0.3 wrote these.
-    LeafUsage: "_skald/leaves", Tenant, QuotesLogs, Omitted;
     /// The blocks that are on their way to the archive.
     ArchiveManifests: "_skald/archive", Tenant, QuotesLogs, Omitted;
     /// For each table, the names of the files that are to be deleted.

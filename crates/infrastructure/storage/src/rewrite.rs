@@ -12,6 +12,7 @@
 //! requests have been applied to the block.
 
 mod copy;
+mod export;
 mod removal;
 mod slices;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, Fie
 use crate::table::{
     BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
 };
+pub use export::ExportOptions;
 pub(crate) use removal::Union;
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};

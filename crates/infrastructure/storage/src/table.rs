@@ -9,7 +9,7 @@
 //! (mapping of blocks to Delta), `snapshot`, `replay` and `checkpoint` (log replay), `commit` (commit types),
 //! `state`, `tenant` and `view` (one table),
 //! `catalog` (all tables), and the operations on the catalog (`files`, `upload`,
-//! `delete_lists`, `verify`, `orphans`, `check`, `repair`, `mirror`).
+//! `delete_lists`, `verify`, `orphans`, `check`, `repair`, `migrate`, `mirror`).
 //!
 //! # Invariants
 //! * Commits use optimistic concurrency control. A writer creates the next version with a put-if-absent, and
@@ -36,6 +36,7 @@ mod erase;
 mod error;
 mod files;
 mod metrics;
+mod migrate;
 mod mirror;
 mod orphans;
 mod paths;
@@ -63,6 +64,7 @@ pub use error::{Error, Result};
 pub use files::DataFile;
 pub(crate) use files::Footer;
 pub use metrics::ObjectKind;
+pub use migrate::Migration;
 pub use mirror::{MirrorMode, MirrorReport, Shrinkage, TableIdentity};
 pub(crate) use paths::parse_date;
 pub use paths::{block_path, format_date, partition_date};

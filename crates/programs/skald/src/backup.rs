@@ -29,7 +29,7 @@ use self::rules::{RuleGroups, back_up_rules, is_selected_rule, open_rule_store, 
 use self::tables::{CopyOutcome, TableCopy, select_tenants};
 use crate::stores::{self, Access, default_rule_store};
 
-pub(crate) use self::manifest::{is_restoring, take_over};
+pub(crate) use self::manifest::{has_manifest, is_restoring, take_over};
 pub(crate) use self::restore::{RestoreOutcome, copy_store, merge_tenants};
 pub(crate) use self::rules::{check_rules, delete_rules, find_missing_rule, has_rules};
 

@@ -56,9 +56,9 @@ impl DataDir {
         Some(format!("failed to set who can read the data directory {}: {error}", self.root.display()))
     }
 
-    /// Makes the directory of a new backup private, unless somebody has shared it.
-    pub(crate) fn protect_backup(&self, backup: &Storage) -> io::Result<()> {
-        directory(backup).map_or(Ok(()), |dir| self.close_new_store(&dir))
+    /// Makes the directory of a new backup or export private, unless somebody has shared it.
+    pub(crate) fn protect_copy(&self, copy: &Storage) -> io::Result<()> {
+        directory(copy).map_or(Ok(()), |dir| self.close_new_store(&dir))
     }
 
     /// Closes a directory that somebody has just made for a store. One that has files may have readers.

@@ -1,108 +1,63 @@
-//! Refuses an upgrade that skips a release, and a rollback that goes too far.
+//! Keeps an older release away from a store that it cannot use.
 //!
-//! A *format level* numbers a set of stored and wire formats. One release learns to read a level, and only the
-//! next one writes it, so adjacent releases understand each other. Servers record their levels as empty objects
-//! in the store, and every process checks those before it touches a table or joins a cluster.
+//! A *format level* numbers a set of stored and wire formats. Before a server writes a new level, it records that level as an
+//! empty object in the store. Every process checks those objects before it touches a table or joins a cluster.
 //! `docs/compatibility.md` states the policy.
 
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
 use skald_storage::layout::Content;
-use skald_storage::store::delete_if_exists;
 
-/// The levels of this release. `writes` must not exceed the `reads` of the previous release.
-///
-/// Levels 1 to 3 have the same formats, and existing stores have markers of all three. The next new format has level 4.
-pub(crate) const RELEASE: Levels = Levels { reads: 3, writes: 1 };
+/// The level of this release, which also reads all lower ones. Level 4 has protected tables.
+pub(crate) const LEVEL: u32 = 4;
 
 const DIRECTORY: &str = Content::FormatLevels.path();
+const MARKER_PREFIX: &str = "writes-";
 
-/// The format levels of a release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Levels {
-    /// The highest level that it reads. It also reads all lower ones.
-    pub(crate) reads: u32,
-    pub(crate) writes: u32,
-}
-
-/// Why a release must not use a store.
+/// A store that this release must not use.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Incompatible {
-    #[error(
-        "a newer release has written format level {written} to this store, and this one reads up to level {reads}; \
-         roll back by one release only, or restore a backup (docs/upgrade.md)"
-    )]
-    TooOld { written: u32, reads: u32 },
-    #[error(
-        "this release writes format level {writes}, but a server of this store reads only up to level {readable}; \
-         upgrade all servers, one release at a time (docs/upgrade.md)"
-    )]
-    TooNew { writes: u32, readable: u32 },
-}
+#[error(
+    "a newer release has written format level {0} to this store, and this one reads up to level {LEVEL}; \
+     use that release, or restore an earlier backup (docs/upgrade.md)"
+)]
+pub(crate) struct TooOld(u32);
 
-/// The levels that are recorded in a store.
-#[derive(Debug, Default)]
-pub(crate) struct Recorded {
-    reads: Vec<u32>,
-    writes: Vec<u32>,
-}
+/// The highest level that is recorded in a store, if there is one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Recorded(Option<u32>);
 
 impl Recorded {
     pub(crate) async fn load(store: &dyn ObjectStore) -> object_store::Result<Self> {
-        let mut recorded = Self::default();
         // Unlike a streamed listing, this request is retried.
         let markers = store.list_with_delimiter(Some(&Path::from(DIRECTORY))).await?;
-        for marker in markers.objects {
-            match marker.location.filename().and_then(|name| name.split_once('-')) {
-                Some(("reads", level)) => recorded.reads.extend(level.parse::<u32>()),
-                Some(("writes", level)) => recorded.writes.extend(level.parse::<u32>()),
-                _ => {}
-            }
-        }
-        Ok(recorded)
+        let names = markers.objects.iter().filter_map(|marker| marker.location.filename());
+        Ok(Self(names.filter_map(|name| name.strip_prefix(MARKER_PREFIX)?.parse().ok()).max()))
     }
 
-    /// Checks that `release` can read the store, and that the release before it can read what it writes.
-    pub(crate) fn check(&self, release: Levels) -> Result<(), Incompatible> {
-        let Levels { reads, writes } = release;
-        if let Some(&written) = self.writes.iter().max()
-            && written > reads
-        {
-            return Err(Incompatible::TooOld { written, reads });
+    /// Checks that this release can read the store.
+    pub(crate) fn check(self) -> Result<(), TooOld> {
+        match self.0 {
+            Some(written) if written > LEVEL => Err(TooOld(written)),
+            _ => Ok(()),
         }
-        if let Some(&readable) = self.reads.iter().max()
-            && writes > readable
-        {
-            return Err(Incompatible::TooNew { writes, readable });
-        }
-        Ok(())
     }
 
-    /// Returns what a starting member of `release` may record. It does not know yet whether all others read as much.
-    pub(crate) fn at_most_known(&self, release: Levels) -> Levels {
-        let known = self.reads.iter().max().map_or(release.reads, |known| release.reads.min(*known));
-        Levels { reads: known, ..release }
+    /// Returns `true` if servers of an older release may still be using the store.
+    pub(crate) fn is_behind(self) -> bool {
+        self.0.is_some_and(|written| written < LEVEL)
     }
 
-    /// Records the levels that all servers read, and that one writes. Makes no request if nothing changes.
-    pub(crate) async fn update(&self, store: &dyn ObjectStore, release: Levels) -> object_store::Result<()> {
-        if !self.reads.contains(&release.reads) {
-            store.put(&marker("reads", release.reads), PutPayload::new()).await?;
-        }
-        if !self.writes.contains(&release.writes) {
-            store.put(&marker("writes", release.writes), PutPayload::new()).await?;
-        }
-
-        // After a rollback, higher levels are no longer readable. What was written stays written.
-        for level in self.reads.iter().filter(|level| **level > release.reads) {
-            delete_if_exists(store, &marker("reads", *level)).await?;
+    /// Records the level of this release, after which older ones refuse to start.
+    pub(crate) async fn raise(self, store: &dyn ObjectStore) -> object_store::Result<()> {
+        if self.0 < Some(LEVEL) {
+            store.put(&marker(LEVEL), PutPayload::new()).await?;
         }
         Ok(())
     }
 }
 
-fn marker(kind: &str, level: u32) -> Path {
-    Path::from(format!("{DIRECTORY}/{kind}-{level}"))
+fn marker(level: u32) -> Path {
+    Path::from(format!("{DIRECTORY}/{MARKER_PREFIX}{level}"))
 }
 
 #[cfg(test)]
@@ -111,47 +66,29 @@ mod tests {
 
     use super::*;
 
-    const FIRST: Levels = Levels { reads: 1, writes: 1 };
-    const SECOND: Levels = Levels { reads: 2, writes: 1 };
-    const THIRD: Levels = Levels { reads: 2, writes: 2 };
-
-    async fn start_in_turn(releases: &[Levels]) -> Result<(), Incompatible> {
+    async fn store_at(levels: &[u32]) -> (InMemory, Recorded) {
         let store = InMemory::new();
-        for release in releases {
-            let recorded = Recorded::load(&store).await.unwrap();
-            recorded.check(*release)?;
-            recorded.update(&store, *release).await.unwrap();
+        for level in levels {
+            store.put(&marker(*level), PutPayload::new()).await.unwrap();
         }
-        Ok(())
+        let recorded = Recorded::load(&store).await.unwrap();
+        (store, recorded)
     }
 
     #[tokio::test]
-    async fn allows_steps_of_one_release() {
-        assert_eq!(start_in_turn(&[FIRST, SECOND, FIRST, SECOND, THIRD, SECOND, THIRD]).await, Ok(()));
-        assert_eq!(start_in_turn(&[THIRD, SECOND]).await, Ok(()));
-    }
+    async fn opens_and_raises_every_earlier_level() {
+        for levels in [&[][..], &[1], &[1, 3], &[1, LEVEL]] {
+            let (store, recorded) = store_at(levels).await;
+            assert_eq!(recorded.check(), Ok(()));
+            assert_eq!(recorded.is_behind(), levels.last().is_some_and(|level| *level < LEVEL));
 
-    #[tokio::test]
-    async fn refuses_skipped_release() {
-        let refusal = Err(Incompatible::TooNew { writes: 2, readable: 1 });
-        assert_eq!(start_in_turn(&[FIRST, THIRD]).await, refusal);
-        assert_eq!(start_in_turn(&[FIRST, SECOND, FIRST, THIRD]).await, refusal);
-    }
-
-    #[tokio::test]
-    async fn starting_member_does_not_speak_for_the_others() {
-        let store = InMemory::new();
-        for release in [FIRST, SECOND] {
-            let recorded = Recorded::load(&store).await.unwrap();
-            recorded.update(&store, recorded.at_most_known(release)).await.unwrap();
+            recorded.raise(&store).await.unwrap();
+            assert_eq!(Recorded::load(&store).await.unwrap(), Recorded(Some(LEVEL)));
         }
-        let refusal = Err(Incompatible::TooNew { writes: 2, readable: 1 });
-        assert_eq!(Recorded::load(&store).await.unwrap().check(THIRD), refusal);
     }
 
     #[tokio::test]
-    async fn refuses_second_rollback() {
-        let refusal = Err(Incompatible::TooOld { written: 2, reads: 1 });
-        assert_eq!(start_in_turn(&[FIRST, SECOND, THIRD, SECOND, FIRST]).await, refusal);
+    async fn refuses_a_later_level() {
+        assert_eq!(store_at(&[1, 10]).await.1.check(), Err(TooOld(10)));
     }
 }

@@ -56,8 +56,17 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
     }
 
     let store = store::open(&StoreConfig { read_only, ..storage.store_config() }, &registry).await?;
-    format_level::Recorded::load(&*store).await?.check(format_level::RELEASE)?;
-    Ok(Catalog::new(&CatalogConfig { storage_class: storage.class(), ..config.table }, store, "", &registry)?)
+    let formats = format_level::Recorded::load(&*store).await?;
+    formats.check()?;
+    let catalog = Catalog::new(&catalog_config(config, storage), store, "", &registry)?;
+    catalog.set_protecting(!formats.is_behind());
+    Ok(catalog)
+}
+
+/// Returns the settings of the tables in `storage`.
+pub(crate) fn catalog_config(config: &Config, storage: &Storage) -> CatalogConfig {
+    let file_retention = config.compactor.compaction.retention_delete_delay;
+    CatalogConfig { storage_class: storage.class(), file_retention, ..config.table }
 }
 
 /// Returns the rule store to use if `ruler_storage` is unset: the directory `_skald` beside the tables. That
@@ -158,7 +167,13 @@ pub(crate) fn canonical_location(storage: &Storage) -> String {
     format!("{} at {without_credentials}", storage.location())
 }
 
-/// Returns the absolute form of `path`, with symlinks resolved if it exists.
+/// Returns the absolute form of `path`, with symlinks resolved as far as it exists.
 pub(crate) fn absolute_path(path: &Path) -> PathBuf {
-    path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |ancestor: &Path| {
+        let mut resolved = ancestor.canonicalize().ok()?;
+        resolved.extend(path.strip_prefix(ancestor).ok()?);
+        Some(resolved)
+    };
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
 }

@@ -227,7 +227,7 @@ fn refuses_store_of_newer_format_level() {
     let dir = tempfile::tempdir().unwrap();
     Server::start(dir.path(), &[]).kill();
     let formats = dir.path().join("tables/_skald/formats");
-    assert_eq!(list_files(&formats).len(), 2, "the server records what it reads and writes");
+    assert_eq!(list_files(&formats).len(), 1, "the server records what it writes");
 
     std::fs::write(formats.join("writes-999"), "").unwrap();
     let data = dir.path().to_str().unwrap();

@@ -1,9 +1,10 @@
-//! Interoperability test of the Delta table with external SQL engines. It has four phases:
+//! Interoperability test of the Delta table with external SQL engines. It has five phases:
 //!
 //! 1. Run equivalent LogQL and SQL queries, during and after compaction, and compare the results.
 //! 2. Delete rows while the engines are reading.
 //! 3. Read the table from a checkpoint alone.
-//! 4. Join logs with another table.
+//! 4. Try to write to the table with another engine.
+//! 5. Join logs with another table.
 
 mod checkpoints;
 mod deletes;
@@ -90,6 +91,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     server.stop()?;
     println!("from a checkpoint:");
     passed &= checkpoints::run(&table)?;
+    println!("writes of another engine:");
+    let script = workspace::root().join("crates/testing/system-tests/python/foreign_writes.py");
+    passed &= python::command().arg(script).arg(&table).status().context("failed to start Python")?.success();
     print!("{}", setup.check_table()?);
     println!("joined with a table of runs:");
     passed &= join::run(&binary)?;

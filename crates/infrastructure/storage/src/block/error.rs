@@ -14,6 +14,12 @@ pub enum Error {
         /// The version in the file.
         found: u32,
     },
+    /// The block has an earlier format version, which only the migration reads.
+    #[error("block format version {found} is outdated; run `skald table migrate` once")]
+    Outdated {
+        /// The version in the file.
+        found: u32,
+    },
     /// The supplied tail is too short. The caller must fetch from `offset` to the end of the file and retry.
     #[error("incomplete block tail: need bytes from offset {offset}")]
     NeedTail {

@@ -173,6 +173,9 @@ impl PageIndexCrc {
 /// Parses the format version and rejects unsupported ones.
 pub(crate) fn check_version(value: &str) -> Result<()> {
     let found = value.parse().map_err(|_| corrupt("footer", format!("invalid format version {value:?}")))?;
+    if (1..VERSION).contains(&found) {
+        return Err(Error::Outdated { found });
+    }
     if found != VERSION {
         return Err(Error::UnsupportedVersion { found });
     }

@@ -128,17 +128,17 @@ impl MergeStats {
 
 /// Tracks the minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
 #[derive(Clone, Copy, Default)]
-struct StreamIdBounds(Option<(i64, i64)>);
+pub(super) struct StreamIdBounds(Option<(i64, i64)>);
 
 impl StreamIdBounds {
-    fn add(&mut self, id: StreamId) {
+    pub(super) fn add(&mut self, id: StreamId) {
         let signed = id.0 as i64;
         let (min, max) = self.0.unwrap_or((signed, signed));
         self.0 = Some((min.min(signed), max.max(signed)));
     }
 
     /// Returns zeros if there was no stream.
-    fn min_max(self) -> (i64, i64) {
+    pub(super) fn min_max(self) -> (i64, i64) {
         self.0.unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! Copies a block into another table without decoding it.
+//! Copies a block into another table.
 
 use skald_model::TenantId;
 
@@ -9,7 +9,8 @@ use crate::table::{BlockEntry, BlockUpload, Catalog, Error, NewBlock, Result};
 pub(super) const PART_BYTES: usize = 8 << 20;
 
 impl Catalog {
-    /// Copies a block's file verbatim to `path` in the tenant's table in `target`, without committing it.
+    /// Copies a block to `path` in the tenant's table in `target`, without committing it. An outdated block is
+    /// converted on the way, and any other is copied verbatim.
     ///
     /// # Errors
     /// Fails if a store fails, or if the file is missing or does not match its checksum.
@@ -20,6 +21,23 @@ impl Catalog {
         target: &Self,
         path: &str,
     ) -> Result<NewBlock> {
+        let copy = if self.is_outdated(tenant, block).await? {
+            Box::pin(self.upload_converted(tenant, block, target, path, None)).await?
+        } else {
+            self.copy_file(tenant, block, target, path).await?;
+            NewBlock { path: path.to_owned(), ..NewBlock::from(block) }
+        };
+        Ok(NewBlock { origin: block.origin.for_other_table(), ..copy })
+    }
+
+    /// Copies a block's file verbatim.
+    pub(crate) async fn copy_file(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        target: &Self,
+        path: &str,
+    ) -> Result<()> {
         let mut upload = target.start_block_upload(tenant, path, PART_BYTES);
         upload.set_lasting(block.origin.level >= FINAL_LEVEL);
         if let Err(error) = self.copy_bytes(tenant, block, &mut upload).await {
@@ -27,9 +45,7 @@ impl Catalog {
             return Err(error);
         }
 
-        upload.finish().await?;
-        let origin = block.origin.for_other_table();
-        Ok(NewBlock { path: path.to_owned(), origin, ..NewBlock::from(block) })
+        upload.finish().await.map(drop)
     }
 
     /// Writes a block's file to `upload`, and verifies its checksum.

@@ -47,6 +47,9 @@ pub(super) struct CommitInfo {
 pub(super) struct Protocol {
     pub(super) min_reader_version: i32,
     pub(super) min_writer_version: i32,
+    /// What a writer must support. Present from writer version 7 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) writer_features: Option<Vec<String>>,
 }
 
 /// The table's schema, partitioning and properties.

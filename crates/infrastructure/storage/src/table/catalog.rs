@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::commit::{
     AppendCommit, Commit, CommitReceipt, ConditionalCommit, DeletesAppliedCommit, DeletesCommit,
-    IngestCommit, RestoreCommit, RewriteCommit,
+    IngestCommit, ProtectCommit, RestoreCommit, RewriteCommit,
 };
 use super::config::CatalogConfig;
 use super::delete_lists::DeleteListCodec;
@@ -72,6 +72,8 @@ pub struct Catalog {
     pub(super) standalone: Option<DeleteListCodec>,
     /// True while a standalone process detects another process on the same store.
     is_shared: AtomicBool,
+    /// See [`Self::set_protecting`].
+    protects: Arc<AtomicBool>,
     /// When `is_shared` was last cleared. A snapshot from before then may lack the other process's last commit.
     shared_until: parking_lot::Mutex<Option<Instant>>,
     /// See [`Self::note_announcement`].
@@ -111,6 +113,7 @@ impl Catalog {
             upload_failures: LogThrottle::default(),
             standalone: None,
             is_shared: AtomicBool::new(false),
+            protects: Arc::new(AtomicBool::new(true)),
             shared_until: Default::default(),
             announced_at: Default::default(),
             corrupt_block_found_at: Default::default(),
@@ -126,6 +129,35 @@ impl Catalog {
     #[must_use]
     pub fn into_standalone(self, codec: DeleteListCodec) -> Self {
         Self { standalone: Some(codec), ..self }
+    }
+
+    /// Decides whether tables become *protected*, as they do by default: they then require a Delta writer feature that only
+    /// Skald has, so that other engines can only read them. A protected table stays so.
+    pub fn set_protecting(&self, protects: bool) {
+        self.protects.store(protects, Ordering::Relaxed);
+    }
+
+    /// Returns whether tables become [protected](Self::set_protecting).
+    pub fn is_protecting(&self) -> bool {
+        self.protects.load(Ordering::Relaxed)
+    }
+
+    /// Makes the tenant's table [protected](Self::set_protecting), if tables become so.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or the Delta log is unreadable.
+    pub fn protect<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let commit = ProtectCommit { file_retention: self.config.file_retention };
+            let table = match self.cached(tenant) {
+                Some(table) => table,
+                None => self.view(tenant).await?,
+            };
+            if self.is_protecting() && commit.change(&table).is_some() {
+                self.commit(tenant, &commit).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Tells a standalone catalog whether another process has been detected on the same store. While that is
@@ -455,13 +487,17 @@ impl Catalog {
         Ok(replay.is_some_and(|replay| !replay.changes.adds.is_empty() && replay.changes.txns.is_empty()))
     }
 
-    /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files. One process
-    /// per tenant should call this periodically.
+    /// Writes a checkpoint if the checkpoint interval is reached, deletes expired log files, and [protects](Self::protect) the
+    /// table. One process per tenant should call this periodically.
     ///
     /// # Errors
     /// Fails if the store fails, or if the Delta log is corrupt or incompatible.
     pub fn maintain<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<MaintenanceReport>> {
-        Box::pin(async move { self.table(tenant).maintain().await })
+        Box::pin(async move {
+            let report = self.table(tenant).maintain().await?;
+            self.protect(tenant).await?;
+            Ok(report)
+        })
     }
 
     /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes
@@ -538,6 +574,7 @@ impl Catalog {
                 path,
                 self.metrics.clone(),
                 self.day_cache.clone(),
+                self.protects.clone(),
             ))
         })
     }

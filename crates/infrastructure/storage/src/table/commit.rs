@@ -6,13 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use serde_json::Result;
-
-use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
+use super::action::{Action, CommitInfo, Metadata, Remove, Txn};
 use super::entry::NewBlock;
 use super::paths::partition_date;
-use super::snapshot::{DELETES_APP_ID, NO_VERSION, RESET_APP_ID, REWRITE_APP_ID, Snapshot};
+use super::snapshot::{DELETES_APP_ID, NO_VERSION, RESET_APP_ID, REWRITE_APP_ID, Snapshot, TableHeader};
 use super::view::TableView;
 
 const ENGINE: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
@@ -114,6 +113,12 @@ pub(super) struct DataLossCommit {
     pub(super) intact_versions: i64,
 }
 
+/// Makes an existing table protected, and states how long it keeps replaced files.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProtectCommit {
+    pub(super) file_retention: Duration,
+}
+
 /// The result of a successful commit.
 #[derive(Clone, Debug)]
 pub struct CommitReceipt {
@@ -153,7 +158,7 @@ pub(super) trait Commit {
     fn state(&self, snapshot: &Snapshot) -> CommitState;
 
     /// Builds the actions to write on top of `snapshot`, starting with `commitInfo`.
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>>;
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>>;
 }
 
 impl Commit for FlushCommit {
@@ -173,7 +178,7 @@ impl Commit for FlushCommit {
         }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         push_adds(&mut actions, &self.blocks, DATA_CHANGED, now_ms)?;
         actions.push(txn(&self.app_id, self.app_version, now_ms));
@@ -191,7 +196,7 @@ impl Commit for AppendCommit {
         if all_added { CommitState::Committed } else { CommitState::Pending }
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         let missing = self.blocks.iter().filter(|block| snapshot.block(&block.path).is_none());
         push_adds(&mut actions, missing, DATA_CHANGED, now_ms)?;
@@ -223,7 +228,7 @@ impl Commit for ConditionalCommit<'_> {
         }
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         self.commit.actions(snapshot, now_ms)
     }
 }
@@ -260,7 +265,7 @@ impl Commit for RewriteCommit {
         pending_rewrite_state(&self.base, snapshot, self.removes.iter())
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let operation = if self.data_change { Operation::Delete } else { Operation::Compact };
         let mut actions = vec![operation.commit_info(now_ms)];
         for block in self.removes.iter().filter_map(|path| snapshot.block(path)) {
@@ -305,7 +310,7 @@ impl Commit for RestoreCommit<'_> {
         pending_rewrite_state(base, snapshot, removes.iter())
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         self.0.actions(snapshot, now_ms)
     }
 }
@@ -326,7 +331,7 @@ impl Commit for EraseCommit<'_> {
         CommitState::Conflict(format!("the table has advanced to version {}", snapshot.version))
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let RewriteCommit { base, removes, .. } = self.0;
         let removed: BTreeSet<&String> = removes.iter().collect();
         let remaining = base.blocks.iter().filter(|block| !removed.contains(&block.path));
@@ -356,7 +361,7 @@ impl Commit for DeletesAppliedCommit {
         pending_rewrite_state(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
     }
 
-    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::DeletesApplied.commit_info(now_ms)];
         // An `add` for an existing path replaces that file's metadata.
         push_adds(&mut actions, &self.blocks, DATA_UNCHANGED, now_ms)?;
@@ -383,7 +388,7 @@ impl Commit for DeletesCommit {
         }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         Ok(vec![Operation::DeleteRequests.commit_info(now_ms), txn(DELETES_APP_ID, self.generation, now_ms)])
     }
 }
@@ -397,7 +402,7 @@ impl Commit for DataLossCommit {
         if snapshot.txn(&self.fork_id).is_some() { CommitState::Committed } else { CommitState::Pending }
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> Result<Vec<Action>> {
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions =
             vec![Operation::Delete.commit_info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
         for path in &self.paths {
@@ -413,10 +418,36 @@ impl Commit for DataLossCommit {
     }
 }
 
+impl ProtectCommit {
+    /// Returns the metadata that the commit writes, or `None` if there is nothing to change.
+    pub(super) fn change(self, table: &TableHeader) -> Option<Metadata> {
+        let current = table.metadata.as_deref()?;
+        Some(current.clone().protected(self.file_retention)).filter(|protected| protected != current)
+    }
+}
+
+impl Commit for ProtectCommit {
+    fn adds(&self) -> &[NewBlock] {
+        &[]
+    }
+
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        if self.change(snapshot).is_some() { CommitState::Pending } else { CommitState::Committed }
+    }
+
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        let mut actions = vec![Operation::Protect.commit_info(now_ms)];
+        if let Some(metadata) = self.change(snapshot) {
+            actions.extend([Action::Protocol(metadata.protocol()), Action::MetaData(metadata)]);
+        }
+        Ok(actions)
+    }
+}
+
 /// Returns the actions of a reset commit, which makes readers load `version` from its checkpoint; see
 /// [`RESET_APP_ID`].
 pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Vec<Action> {
-    let protocol = Action::Protocol(Protocol::for_new_table());
+    let protocol = Action::Protocol(metadata.protocol());
     let info = Operation::Reset.commit_info(now_ms);
     vec![info, protocol, Action::MetaData(metadata), txn(RESET_APP_ID, version, now_ms)]
 }
@@ -453,7 +484,7 @@ fn push_adds<'a>(
     blocks: impl IntoIterator<Item = &'a NewBlock>,
     data_change: bool,
     now_ms: i64,
-) -> Result<()> {
+) -> serde_json::Result<()> {
     for block in blocks {
         actions.push(Action::Add(block.to_add_action(data_change, now_ms)?));
     }
@@ -475,6 +506,8 @@ enum Operation {
     DeletesApplied,
     /// Replaces the state of the table with a checkpoint.
     Reset,
+    /// Changes the protocol and the properties.
+    Protect,
 }
 
 impl Operation {
@@ -486,6 +519,7 @@ impl Operation {
             Self::DeleteRequests => ("SKALD DELETE REQUESTS", &[]),
             Self::DeletesApplied => ("SKALD DELETES APPLIED", &[]),
             Self::Reset => ("SKALD RESET", &[]),
+            Self::Protect => ("SET TBLPROPERTIES", &[]),
         };
 
         Action::CommitInfo(CommitInfo {

@@ -28,6 +28,9 @@ skald_config::with_defaults! {
         /// Whether the tables are in a bucket, which may limit how often one object is overwritten.
         #[serde(skip)]
         pub is_in_bucket: bool = false,
+        /// How long vacuum keeps a replaced block. The tables state it for other engines.
+        #[serde(skip)]
+        pub file_retention: Duration = Duration::from_hours(2),
         /// The storage class of [lasting](super::BlockUpload::set_lasting) blocks. `None` is the bucket's default.
         #[serde(skip)]
         pub storage_class: Option<&'static str> = None,

@@ -35,6 +35,13 @@ pub enum Error {
         reason: String,
     },
 
+    /// An intact block has an earlier format version. Nothing was changed.
+    #[error("the table of tenant {tenant} has blocks in an outdated format; run `skald table migrate` once")]
+    Outdated {
+        /// The tenant.
+        tenant: TenantId,
+    },
+
     /// Another Delta writer has modified a Skald table.
     #[error(
         "the table at {table} was modified by another Delta writer: {reason}; `skald table repair` reverts \
@@ -177,6 +184,7 @@ impl Error {
         match self {
             Error::Foreign { .. }
             | Error::UnsupportedFormat { .. }
+            | Error::Outdated { .. }
             | Error::Corrupt { .. }
             | Error::Modified { .. }
             | Error::Diverged { .. }

@@ -290,20 +290,24 @@ impl Catalog {
         block: &BlockEntry,
         target: &Self,
     ) -> Result<CopyOutcome> {
-        if let Checked::Intact(_) =
-            split_corruption(target.verify_block(tenant, block, VerifyDepth::Checksum).await)?
-        {
+        if let Checked::Intact(()) = split_corruption(target.verify_copy(tenant, block).await)? {
             return Ok(CopyOutcome::AlreadyPresent);
         }
 
-        self.copy_block(tenant, block, target, &block.path).await?;
-        let Err(error) = target.verify_block(tenant, block, VerifyDepth::Checksum).await else {
-            return Ok(CopyOutcome::Copied);
-        };
+        self.copy_file(tenant, block, target, &block.path).await?;
+        let Err(error) = target.verify_copy(tenant, block).await else { return Ok(CopyOutcome::Copied) };
 
         // Delete the corrupt copy, because the next run would trust a file of the right size.
         target.remove_file(tenant, &block.path).await?;
         Err(error)
+    }
+
+    /// A copy keeps the format version of its original.
+    async fn verify_copy(&self, tenant: &TenantId, block: &BlockEntry) -> Result<()> {
+        match self.verify_block(tenant, block, VerifyDepth::Checksum).await {
+            Ok(_) | Err(Error::Outdated { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -46,7 +46,8 @@ impl Catalog {
         let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
         let reader = self.reader().without_caches();
         let meta = self.read_block_meta_with(&reader, tenant, path, file.size, tail_offset).await?;
-        if let Err(error @ block::Error::UnsupportedVersion { .. }) = &meta {
+        if let Err(error @ (block::Error::UnsupportedVersion { .. } | block::Error::Outdated { .. })) = &meta
+        {
             return Err(Error::UnsupportedFormat {
                 table: tenant.to_string(),
                 reason: format!("{path}: {error}"),

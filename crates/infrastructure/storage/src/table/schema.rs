@@ -16,11 +16,21 @@ use crate::block::{FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column
 
 /// The table property that identifies a Skald table. Its value is the format version.
 pub(super) const FORMAT_PROPERTY: &str = "skald.format";
-const FORMAT: &str = "1";
+/// The format of a table that any Delta writer can change.
+const OPEN_FORMAT: &str = "1";
+/// The format of a *protected* table, which requires the [`WRITER_FEATURE`].
+const PROTECTED_FORMAT: &str = "2";
+/// Tells other engines for how long they can read the files of a replaced version.
+const FILE_RETENTION_PROPERTY: &str = "delta.deletedFileRetentionDuration";
 const PARTITION_COLUMN: &str = "date";
 
-/// The lowest protocol versions that suffice, so that every Delta reader can open the table.
-const PROTOCOL: Protocol = Protocol { min_reader_version: 1, min_writer_version: 2 };
+/// The lowest version, so that every Delta reader can open the table.
+const READER_VERSION: i32 = 1;
+const OPEN_WRITER_VERSION: i32 = 2;
+/// The writer version that lists its features.
+const FEATURE_WRITER_VERSION: i32 = 7;
+/// Only Skald supports this feature, so the Delta protocol forbids other engines to write to the table.
+const WRITER_FEATURE: &str = "skaldBlocks";
 
 /// The base schema: the block columns and the partition column. All are nullable, as with other Delta
 /// writers. Schema evolution appends the metadata slots with the first commit, and field columns when blocks
@@ -41,22 +51,34 @@ const SCHEMA: &str = concat!(
 const MAX_FIELDS: usize = 128;
 
 impl Protocol {
-    pub(super) fn for_new_table() -> Self {
-        PROTOCOL
+    fn open() -> Self {
+        Self {
+            min_reader_version: READER_VERSION,
+            min_writer_version: OPEN_WRITER_VERSION,
+            writer_features: None,
+        }
+    }
+
+    fn protected() -> Self {
+        let writer_features = Some(vec![WRITER_FEATURE.to_owned()]);
+        Self {
+            min_reader_version: READER_VERSION,
+            min_writer_version: FEATURE_WRITER_VERSION,
+            writer_features,
+        }
     }
 
     /// Checks that this version of Skald can read and write the table.
     pub(super) fn validate(&self) -> Result<(), LogError> {
         let reader = self.min_reader_version;
         let writer = self.min_writer_version;
-        if reader > PROTOCOL.min_reader_version || writer > PROTOCOL.min_writer_version {
-            return Err(LogError::Foreign(format!(
-                "unsupported Delta protocol: reader {reader} and writer {writer}, expected at most reader {} and \
-                 writer {}",
-                PROTOCOL.min_reader_version, PROTOCOL.min_writer_version
-            )));
+        if (reader <= READER_VERSION && writer <= OPEN_WRITER_VERSION) || *self == Self::protected() {
+            return Ok(());
         }
-        Ok(())
+        Err(LogError::Foreign(format!(
+            "unsupported Delta protocol: reader {reader} and writer {writer}, expected reader {READER_VERSION} and \
+             no writer feature but {WRITER_FEATURE}"
+        )))
     }
 }
 
@@ -66,7 +88,7 @@ impl Metadata {
     pub(super) fn for_new_table(log_retention: Duration, now_ms: i64) -> Self {
         let log_retention_hours = log_retention.as_secs() / 3600;
         let properties = [
-            (FORMAT_PROPERTY, FORMAT.to_owned()),
+            (FORMAT_PROPERTY, OPEN_FORMAT.to_owned()),
             // Statistics cover only `timestamp`, `nanos` and `stream_id`.
             ("delta.dataSkippingNumIndexedCols", "3".to_owned()),
             ("delta.logRetentionDuration", format!("interval {log_retention_hours} hours")),
@@ -85,9 +107,29 @@ impl Metadata {
         }
     }
 
+    /// Returns the metadata of the table once it is protected, and keeps replaced files for `file_retention`.
+    pub(super) fn protected(mut self, file_retention: Duration) -> Self {
+        let interval = match file_retention.as_secs() {
+            seconds if seconds.is_multiple_of(3600) => format!("interval {} hours", seconds / 3600),
+            seconds => format!("interval {seconds} seconds"),
+        };
+        self.configuration.insert(FORMAT_PROPERTY.to_owned(), Some(PROTECTED_FORMAT.to_owned()));
+        self.configuration.insert(FILE_RETENTION_PROPERTY.to_owned(), Some(interval));
+        self
+    }
+
+    /// Returns the protocol that goes with the format. Whatever keeps the metadata thus keeps the protection.
+    pub(super) fn protocol(&self) -> Protocol {
+        if self.format() == Some(PROTECTED_FORMAT) { Protocol::protected() } else { Protocol::open() }
+    }
+
     /// Returns true if Skald created the table and this version supports its format.
     pub(super) fn has_known_format(&self) -> bool {
-        self.configuration.get(FORMAT_PROPERTY).is_some_and(|format| format.as_deref() == Some(FORMAT))
+        matches!(self.format(), Some(OPEN_FORMAT | PROTECTED_FORMAT))
+    }
+
+    fn format(&self) -> Option<&str> {
+        self.configuration.get(FORMAT_PROPERTY)?.as_deref()
     }
 
     /// Checks the format property, schema and partitioning. The error describes the first mismatch.
@@ -96,8 +138,10 @@ impl Metadata {
             return Err(LogError::Foreign(format!("missing table property {FORMAT_PROPERTY}")));
         };
         let format = format.as_deref().unwrap_or("null");
-        if format != FORMAT {
-            let reason = format!("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {format:?}");
+        if !self.has_known_format() {
+            let reason = format!(
+                "unsupported {FORMAT_PROPERTY}: expected {OPEN_FORMAT:?} or {PROTECTED_FORMAT:?}, got {format:?}"
+            );
             return Err(LogError::UnsupportedFormat(reason));
         }
 

@@ -41,6 +41,8 @@ pub(super) struct TenantTable {
     metrics: TableMetrics,
     cached: Mutex<Option<CachedState>>,
     day_cache: DayCache,
+    /// See [`Catalog::set_protecting`](super::Catalog::set_protecting).
+    protects: Arc<AtomicBool>,
     /// Allows only one replay of the log for an unreadable checkpoint at a time, because a replay loads all blocks.
     replay_lock: tokio::sync::Mutex<()>,
     /// When this process last looked for a newer checkpoint to base the cached state on.
@@ -107,6 +109,7 @@ impl TenantTable {
         path: Path,
         metrics: TableMetrics,
         day_cache: DayCache,
+        protects: Arc<AtomicBool>,
     ) -> Self {
         Self {
             tenant,
@@ -116,6 +119,7 @@ impl TenantTable {
             metrics,
             cached: Mutex::default(),
             day_cache,
+            protects,
             replay_lock: tokio::sync::Mutex::default(),
             last_rebase_check: Mutex::new(RebaseCheck { version: NO_VERSION, at: Instant::now() }),
             verifies_checkpoint: AtomicBool::new(false),

@@ -14,7 +14,7 @@ use crate::block::{
 };
 
 /// Compressed bytes read per request.
-const READ_CHUNK_BYTES: u64 = 8 << 20;
+pub(super) const READ_CHUNK_BYTES: u64 = 8 << 20;
 
 /// How thoroughly a block is verified. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug)]
@@ -70,8 +70,8 @@ impl Catalog {
     /// Verifies a block, bypassing caches, and returns its footer.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Foreign`] if it is intact, but has a format
-    /// that this build does not read; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Outdated`] or [`Error::UnsupportedFormat`] if it
+    /// is intact, but has an earlier or a later format; [`Error::Store`] if the store fails.
     pub async fn verify_block(
         &self,
         tenant: &TenantId,
@@ -130,7 +130,7 @@ impl Catalog {
         Ok(meta)
     }
 
-    async fn checksum(&self, tenant: &TenantId, block: &BlockEntry) -> Result<u32> {
+    pub(super) async fn checksum(&self, tenant: &TenantId, block: &BlockEntry) -> Result<u32> {
         let mut crc = crc32fast::Hasher::new();
         for start in (0..block.size()).step_by(READ_CHUNK_BYTES as usize) {
             let end = block.size().min(start + READ_CHUNK_BYTES);
@@ -146,10 +146,14 @@ impl Catalog {
         block: &BlockEntry,
         error: &block::Error,
     ) -> Result<Error> {
+        if matches!(error, block::Error::Outdated { .. }) {
+            Box::pin(self.verify_outdated(tenant, block)).await?;
+            return Ok(Error::Outdated { tenant: tenant.clone() });
+        }
         if matches!(error, block::Error::UnsupportedVersion { .. }) {
             let checksum = self.checksum(tenant, block).await?;
             if block.summary.crc32.is_none_or(|expected| expected == checksum) {
-                return Ok(Error::Foreign {
+                return Ok(Error::UnsupportedFormat {
                     table: tenant.to_string(),
                     reason: format!("{}: {error}", block.path),
                 });

@@ -110,6 +110,11 @@ pub(crate) async fn take_over(catalog: &Catalog, location: &str) -> Result<()> {
     Manifest::delete(catalog).await
 }
 
+/// Returns `true` if `catalog` is a backup, or the target of an unfinished restore. Only those commands may write to it.
+pub(crate) async fn has_manifest(catalog: &Catalog) -> Result<bool> {
+    Ok(Manifest::read(catalog).await?.is_some())
+}
+
 /// Returns `true` if `catalog` is the target of an unfinished restore.
 pub(crate) async fn is_restoring(catalog: &Catalog) -> Result<bool> {
     Ok(Manifest::read(catalog).await?.is_some_and(|manifest| manifest.state == ManifestState::Restoring))

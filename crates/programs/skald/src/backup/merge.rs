@@ -142,7 +142,7 @@ impl Merge<'_> {
         let copy = backup.catalog.copy_block(tenant, block, target.catalog, &path).await?;
         let copy = NewBlock { origin: origin.clone(), ..copy };
 
-        let entry = Arc::new(BlockEntry { path, origin, ..block.clone() });
+        let entry = Arc::new(BlockEntry { path, origin, date: block.date, summary: copy.summary.clone() });
         let replacements = self.replace(&entry, self.lost_deletes(block)?).await;
         if !matches!(replacements, Ok(None)) {
             target.catalog.discard(tenant, std::slice::from_ref(&copy)).await;

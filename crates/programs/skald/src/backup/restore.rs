@@ -17,6 +17,7 @@ use super::merge::merge_table;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::searches::restore_searches;
 use super::tables::{CopyOutcome, TableCopy};
+use crate::commands::table::migrate::migrate_table;
 use crate::servers::{self, Change};
 use crate::stores::{self, Access, default_rule_store};
 
@@ -148,7 +149,13 @@ impl<'a> Source<'a> {
             }
         }
 
-        let failed_files = copy.failures;
+        let mut failed_files = copy.failures;
+        if is_finished && failed_files == 0 {
+            for tenant in &self.tenants {
+                failed_files +=
+                    Box::pin(migrate_table(config, target, &TenantId::new(tenant)?)).await?.failed.len();
+            }
+        }
         let failed_rules = self.copy_beside_tables(config, target).await?;
         ensure!(
             is_finished,

@@ -49,7 +49,7 @@ pub(crate) struct BackupArgs {
 pub(crate) async fn run(args: &BackupArgs) -> Result<()> {
     let config = args.config.load()?.config;
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
-    if let Err(error) = DataDir::new(&config).protect_backup(&storage) {
+    if let Err(error) = DataDir::new(&config).protect_copy(&storage) {
         outln!("warning: failed to set who can read {}: {error}", storage.location());
     }
     let source = stores::open(&config, &config.common.storage, Access::Read).await?;

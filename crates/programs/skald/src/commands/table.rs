@@ -1,6 +1,8 @@
 //! `skald table`: table maintenance commands that access the store directly, without a server.
 
 mod check;
+mod export;
+pub(crate) mod migrate;
 
 use anyhow::{Result, bail};
 use check::{DepthArgs, Mode};
@@ -24,8 +26,12 @@ pub(crate) enum TableCommand {
         #[command(flatten)]
         depth: DepthArgs,
     },
+    /// Copy a time range to another directory or bucket, as a Delta table of its own.
+    Export(export::ExportArgs),
     /// List the Parquet files of the latest version, for engines that cannot read a Delta log.
     Files(TableArgs),
+    /// Convert the blocks of earlier format versions, in the store and in its archive. Can be interrupted and repeated.
+    Migrate(TableArgs),
     /// Fix the problems that `check` finds. Unrecoverable blocks are quarantined, and their streams and time
     /// ranges are reported.
     Repair {
@@ -51,7 +57,7 @@ pub(crate) enum TableCommand {
 /// Flags that select tables.
 #[derive(Debug, Args)]
 pub(crate) struct TableArgs {
-    /// The tenant. Defaults to all tenants for `check` and `repair`, and to no_auth_tenant for other
+    /// The tenant. Defaults to all tenants for `check`, `migrate` and `repair`, and to no_auth_tenant for other
     /// commands.
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
@@ -67,7 +73,9 @@ pub(crate) async fn run(command: TableCommand) -> Result<()> {
     // The future of a check is boxed because it is large.
     match command {
         TableCommand::Check { tables, depth } => Box::pin(check::run(&tables, &depth, Mode::Check)).await,
+        TableCommand::Export(args) => Box::pin(export::run(&args)).await,
         TableCommand::Files(table) => list_files(&table).await,
+        TableCommand::Migrate(tables) => Box::pin(migrate::run(&tables)).await,
         TableCommand::Repair { tables, depth, dry_run } => {
             let mode = if dry_run { Mode::DryRun } else { Mode::Repair };
             Box::pin(check::run(&tables, &depth, mode)).await

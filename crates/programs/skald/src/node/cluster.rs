@@ -543,7 +543,7 @@ fn identity(
         zone,
         num_tokens: NUM_TOKENS,
         cluster_id,
-        read_level: crate::format_level::RELEASE.reads,
+        read_level: crate::format_level::LEVEL,
     })
 }
 

@@ -142,7 +142,7 @@ impl NodeContext {
         let delete_lists = Arc::new(DeleteLists::new(catalog.clone()));
         registry.register(Box::new(delete_lists.quarantined_counter().clone()))?;
         let removal = &config.compactor.removal;
-        let archive = Box::pin(open_archive(config, &targets)).await?;
+        let archive = Box::pin(open_archive(config, &targets, &catalog)).await?;
         let deletes = skald_removal::Service::new(
             delete_lists.clone(),
             clock.clone(),
@@ -274,7 +274,7 @@ async fn open_catalog(
     registry: &Registry,
 ) -> Result<Arc<Catalog>> {
     let is_in_bucket = config.common.storage.directory().is_none();
-    let table = CatalogConfig { is_in_bucket, storage_class: config.common.storage.class(), ..config.table };
+    let table = CatalogConfig { is_in_bucket, ..stores::catalog_config(config, &config.common.storage) };
     let mut catalog = Catalog::new(&table, store.clone(), "", registry)?;
     if targets.has(Role::Querier) && is_in_bucket {
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
@@ -297,7 +297,10 @@ async fn prepare_store(
     catalog: &Catalog,
 ) -> Result<()> {
     let formats = format_level::Recorded::load(catalog.store()).await?;
-    formats.check(format_level::RELEASE)?;
+    formats.check()?;
+    // `formats::watch` raises the level once no member of an older release is left.
+    let is_mixed = config.is_clustered() && formats.is_behind();
+    catalog.set_protecting(!is_mixed);
 
     Box::pin(super::respelled::check_stores(config)).await?;
     // Wait until the store has received the tables of a formerly standalone member, if there is one.
@@ -314,8 +317,10 @@ async fn prepare_store(
         Box::pin(check_local_tables(catalog, &config.no_auth_tenant)).await?;
     }
 
-    // This fails on a full disk, where queries must still be served. `formats::watch` tries again, and reports it.
-    let _ = formats.update(catalog.store(), formats.at_most_known(format_level::RELEASE)).await;
+    if !is_mixed {
+        // This fails on a full disk, where queries must still be served. `formats::watch` tries again, and reports it.
+        let _ = formats.raise(catalog.store()).await;
+    }
     Ok(())
 }
 
@@ -333,7 +338,7 @@ async fn applies_retention(config: &Config, catalog: &Catalog) -> Result<bool> {
     Ok(is_enabled && !is_archive)
 }
 
-async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<Catalog>>> {
+async fn open_archive(config: &Config, targets: &Targets, live: &Catalog) -> Result<Option<Arc<Catalog>>> {
     if !targets.has(Role::Compactor) {
         return Ok(None);
     }
@@ -341,6 +346,7 @@ async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<C
 
     tracing::info!(location = storage.location(), "archiving expired entries");
     let archive = stores::open(config, storage, Access::Write).await.context("compactor.archive")?;
+    archive.set_protecting(live.is_protecting());
     Purpose::record_archive(&archive).await.context("compactor.archive")?;
     Ok(Some(Arc::new(archive)))
 }

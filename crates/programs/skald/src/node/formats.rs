@@ -1,19 +1,19 @@
-//! Keeps the [format levels](crate::format_level) in the store true, and reports the members that an upgrade has left behind.
+//! Raises the [format level](crate::format_level) of the store once all members read it, and reports the members that an upgrade has left behind.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use object_store::ObjectStore;
 use prometheus::IntGauge;
 use skald_cluster::MemberInfo;
 use skald_runtime::Metric;
 use skald_storage::announcements::FALLBACK_INTERVAL;
+use skald_storage::table::Catalog;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::context::NodeContext;
-use crate::format_level::{Levels, RELEASE, Recorded};
+use crate::format_level::{LEVEL, Recorded};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that has just started may not have found all others.
@@ -23,14 +23,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// What a process knows of the formats in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Usage {
-    /// The highest level that all members read. `None` until this process knows them.
-    read_level: Option<u32>,
+    /// Whether this process has had the time to find all members.
+    knows_members: bool,
     /// The names of the members that read less than this release.
     behind: Vec<String>,
 }
 
 struct Watcher {
-    store: Arc<dyn ObjectStore>,
+    catalog: Arc<Catalog>,
+    archive: Option<Arc<Catalog>>,
     cluster: Option<Arc<Cluster>>,
     started: Instant,
     behind: IntGauge,
@@ -39,7 +40,8 @@ struct Watcher {
 /// Starts the task that does so.
 pub(super) fn watch(context: &NodeContext) -> Result<()> {
     let watcher = Watcher {
-        store: context.catalog.store().clone(),
+        catalog: context.catalog.clone(),
+        archive: context.archive.clone(),
         cluster: context.cluster.clone(),
         started: Instant::now(),
         behind: Metric::new(
@@ -65,7 +67,7 @@ impl Watcher {
                 if let Err(error) = &result {
                     tracing::warn!(%error, "failed to record the format level in the store, will retry");
                 }
-                // Another member may have seen something else, so the record is also compared when nothing has changed here.
+                // Another member may have raised the level, so the record is also compared when nothing has changed here.
                 due = Instant::now() + if result.is_ok() { FALLBACK_INTERVAL } else { RETRY_INTERVAL };
                 previous = Some(usage);
             }
@@ -75,37 +77,35 @@ impl Watcher {
 
     fn observe(&self) -> Usage {
         let members = self.cluster.as_ref().map_or_default(|cluster| cluster.live_members());
-        let usage = Usage::new(&members);
-
         let knows_members = self.cluster.is_none() || self.started.elapsed() >= DISCOVERY_TIME;
-        if knows_members { usage } else { Usage { read_level: None, ..usage } }
+        Usage { knows_members, behind: members_behind(&members) }
     }
 
     fn report(&self, Usage { behind, .. }: &Usage) {
         self.behind.set(behind.len() as i64);
         if !behind.is_empty() {
             let members = behind.join(",");
-            tracing::warn!(members, "members run an older release; finish this upgrade before the next one");
+            tracing::warn!(members, "members run an older release; upgrade them too");
         }
     }
 
     async fn record(&self, usage: &Usage) -> object_store::Result<()> {
-        let recorded = Recorded::load(&self.store).await?;
-        let levels =
-            usage.read_level.map_or(recorded.at_most_known(RELEASE), |reads| Levels { reads, ..RELEASE });
-        recorded.update(&self.store, levels).await
+        let store = self.catalog.store();
+        let recorded = Recorded::load(store).await?;
+        let may_raise = usage.knows_members && usage.behind.is_empty();
+        if may_raise || !recorded.is_behind() {
+            recorded.raise(store).await?;
+            for catalog in self.archive.iter().chain([&self.catalog]) {
+                catalog.set_protecting(true);
+            }
+        }
+        Ok(())
     }
 }
 
-impl Usage {
-    fn new(members: &[MemberInfo]) -> Self {
-        let running = || members.iter().filter(|member| member.state.is_running());
-        let behind = running().filter(|member| member.read_level < RELEASE.reads);
-        Self {
-            read_level: running().map(|member| member.read_level).chain([RELEASE.reads]).min(),
-            behind: behind.map(|member| member.name.clone()).collect(),
-        }
-    }
+fn members_behind(members: &[MemberInfo]) -> Vec<String> {
+    let behind = members.iter().filter(|member| member.state.is_running() && member.read_level < LEVEL);
+    behind.map(|member| member.name.clone()).collect()
 }
 
 #[cfg(test)]
@@ -119,14 +119,12 @@ mod tests {
     }
 
     #[test]
-    fn oldest_member_decides_the_level_and_is_named() {
+    fn names_the_members_of_an_older_release() {
         let members = [
             member("new", Role::Distributor, 9),
             member("a", Role::Querier, 1),
             member("b", Role::Distributor, 1),
         ];
-        let usage = Usage::new(&members);
-        assert_eq!(usage.read_level, Some(1));
-        assert_eq!(usage.behind, ["a", "b"]);
+        assert_eq!(members_behind(&members), ["a", "b"]);
     }
 }

@@ -15,6 +15,7 @@ use skald_server_config::{self as config, Config, OtlpPort, Overrides, Storage};
 use skald_storage::store::{self, StoreConfig};
 
 use super::{peers, roles};
+use crate::stores::absolute_path;
 
 /// Runs the checks of a start, and those of a reload of the overrides.
 ///
@@ -47,6 +48,7 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
     if targets.has(Role::Compactor)
         && let Some(archive) = config.compactor.archive()
     {
+        check_apart(archive, &config.common.storage)?;
         check_store(archive).await.context("compactor.archive")?;
     }
     if targets.has(Role::Ruler) {
@@ -55,6 +57,20 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
             check_store(bucket).await.context("ruler_storage")?;
         }
     }
+    Ok(())
+}
+
+/// Fails if one directory is within the other, however they are spelled. The archive's mark would turn retention off.
+fn check_apart(archive: &Storage, store: &Storage) -> Result<()> {
+    let (Some(archive), Some(store)) = (archive.directory(), store.directory()) else { return Ok(()) };
+    let archive = absolute_path(&archive);
+    let store = absolute_path(&store);
+    ensure!(
+        !archive.starts_with(&store) && !store.starts_with(&archive),
+        "compactor.archive ({}) must not overlap common.storage ({})",
+        archive.display(),
+        store.display()
+    );
     Ok(())
 }
 

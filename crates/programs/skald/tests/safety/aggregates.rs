@@ -178,11 +178,8 @@ fn deletes_a_tenant_with_its_aggregates() {
     let server = Server::start(dir.path(), &[NO_COMPACTION]);
     server.panel("1m");
     server.terminate();
-    // Version 0.3 kept the queries of each frontend.
-    write_file(&dir.path().join("tables/_skald/leaves/fake/local.json"), b"{}");
-    let derived = || [stored_files(dir.path()).len(), walk(&dir.path().join("tables/_skald/leaves")).len()];
-    assert_eq!(derived(), [1, 1]);
+    assert_eq!(stored_files(dir.path()).len(), 1);
 
     assert_succeeds(dir.path(), &["tenant", "delete", "fake", "--yes"]);
-    assert_eq!(derived(), [0, 0]);
+    assert_eq!(stored_files(dir.path()).len(), 0);
 }

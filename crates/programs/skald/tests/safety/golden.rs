@@ -4,6 +4,7 @@
 //! it never changes. Tests read a copy through the real readers, and compare the result with the writers' input.
 
 mod collector;
+mod commits;
 mod gossip;
 mod grpc;
 mod lists;
@@ -73,12 +74,6 @@ impl Fixture {
         // The prefix names the release in the paths of error messages.
         let copy = TempDir::with_prefix(format!("{release}-")).unwrap();
         copy_dir(&self.directory(release), copy.path());
-
-        // Old files remain in a store that was upgraded release by release, but its format levels move on.
-        let levels = copy.path().join("tables/_skald/formats");
-        if release != THIS_RELEASE && levels.exists() {
-            fs::remove_dir_all(levels).unwrap();
-        }
         copy
     }
 

@@ -35,9 +35,12 @@ const PACE: Pace = Pace {
 /// Options of `upgrade`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The binary to start from and to roll back to.
+    /// The binary to start from.
     #[arg(long)]
     previous: PathBuf,
+    /// Roll back to the previous binary, which must have the same format level. Otherwise the new one is restarted instead.
+    #[arg(long)]
+    roll_back: bool,
     /// The binary to upgrade to, instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -54,7 +57,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("upgrade-test: {direction} {}", version.trim());
     }
 
-    standalone::run(&previous, &next).context("one process")?;
+    let way_back = if args.roll_back { &previous } else { &next };
+    standalone::run(&previous, &next, way_back).context("one process")?;
 
     super::run_scenario(&previous, &args.options, &Faults::default(), PACE, |members, shared| {
         let client = &shared.gateways[0];
@@ -73,7 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let write_all = || objects::write_all(client, (!args.options.s3).then_some(&tables));
         shared.delete_rounds.exclusively(write_all)?;
 
-        roll_out(&previous, "rollback", members, shared, &alerts, &mut incidents)?;
+        roll_out(way_back, "rollback", members, shared, &alerts, &mut incidents)?;
         incidents.finish()
     })
 }

@@ -32,7 +32,7 @@ fn entries() -> Vec<Entry> {
 #[test]
 fn rejects_version_2() {
     let error = BlockMeta::parse(&V2, V2.len() as u64).unwrap_err();
-    assert_eq!(error.to_string(), "unsupported block format version 2: this build reads version 3");
+    assert_eq!(error.to_string(), "block format version 2 is outdated; run `skald table migrate` once");
 }
 
 /// Fails if the encoding of a section changes but its version does not.

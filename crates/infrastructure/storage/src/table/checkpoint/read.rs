@@ -31,7 +31,7 @@ const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
             "configuration",
         ],
     ),
-    ("protocol", &["minReaderVersion", "minWriterVersion"]),
+    ("protocol", &["minReaderVersion", "minWriterVersion", "writerFeatures"]),
 ];
 
 /// Applies a checkpoint file (or one part of a multi-part checkpoint) to `replay`. Reads only the columns

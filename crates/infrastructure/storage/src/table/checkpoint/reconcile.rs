@@ -349,7 +349,7 @@ mod tests {
 
     fn table_actions() -> [Action; 2] {
         [
-            Action::Protocol(Protocol::for_new_table()),
+            Action::Protocol(Metadata::for_new_table(Duration::ZERO, 0).protected(Duration::ZERO).protocol()),
             Action::MetaData(Metadata::for_new_table(Duration::from_secs(24 * 3600), 7)),
         ]
     }

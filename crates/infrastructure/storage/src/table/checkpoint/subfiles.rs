@@ -1,7 +1,7 @@
 //! The layout that lets a checkpoint be read and rewritten by day.
 //!
 //! ```text
-//! "PAR1" · "SKALDDIR" · u32 length · directory (JSON) · subfile … · footer
+//! "PAR1" · "SKALDDI2" · u32 length · directory (JSON) · subfile … · footer
 //! ```
 //!
 //! Each *subfile* is a complete Parquet file. The first has the table's metadata and the files of small days. Each
@@ -24,7 +24,9 @@ use crate::checksum;
 use crate::table::error::LogError;
 use crate::table::state::StoredDay;
 
-const MAGIC: &[u8] = b"PAR1SKALDDIR";
+/// All subfiles of a checkpoint have one schema, so a new schema needs a new number here. A checkpoint with another number is
+/// read as an ordinary one, and none of its subfiles is copied.
+const MAGIC: &[u8] = b"PAR1SKALDDI2";
 
 /// The location and content hash of a subfile.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

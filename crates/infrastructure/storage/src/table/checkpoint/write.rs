@@ -71,6 +71,12 @@ message checkpoint {
   optional group protocol {
     required int32 minReaderVersion;
     required int32 minWriterVersion;
+    optional group readerFeatures (LIST) {
+      repeated group list { required binary element (STRING); }
+    }
+    optional group writerFeatures (LIST) {
+      repeated group list { required binary element (STRING); }
+    }
   }
 }";
 

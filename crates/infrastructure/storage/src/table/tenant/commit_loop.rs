@@ -6,6 +6,7 @@
 //! is either still free, and is retried, or exists, and is read. A commit is therefore never applied twice.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutOptions};
 use super::{ClockReading, TenantTable};
 use crate::store::is_full;
 use crate::store::retry::{RetryPolicy, RetryState};
-use crate::table::action::{self, Action, Metadata, Protocol};
+use crate::table::action::{self, Action, Metadata};
 use crate::table::commit::{Commit, CommitReceipt, CommitState};
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, Result};
@@ -240,15 +241,26 @@ impl TenantTable {
         let fields = adds.iter().flat_map(|block| &block.summary.fields);
         // Actions are inserted at position 1, because `commitInfo` must stay first.
         if version == 0 {
-            let metadata = Metadata::for_new_table(self.config.log_retention, now_ms);
+            let metadata = self.new_metadata(now_ms);
             let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);
-            actions.splice(1..1, [Action::Protocol(Protocol::for_new_table()), Action::MetaData(metadata)]);
+            actions.splice(1..1, [Action::Protocol(metadata.protocol()), Action::MetaData(metadata)]);
         } else if let Some(current) = current_metadata
+            && !actions.iter().any(|action| matches!(action, Action::MetaData(_)))
             && let Some(metadata) = current.with_fields(fields)?
         {
             actions.insert(1, Action::MetaData(metadata));
         }
         action::encode(actions, version)
+    }
+
+    /// Returns the metadata of a new table.
+    pub(super) fn new_metadata(&self, now_ms: i64) -> Metadata {
+        let metadata = Metadata::for_new_table(self.config.log_retention, now_ms);
+        if self.protects.load(Ordering::Relaxed) {
+            metadata.protected(self.config.file_retention)
+        } else {
+            metadata
+        }
     }
 
     fn unconfirmed(&self, reason: String) -> Error {

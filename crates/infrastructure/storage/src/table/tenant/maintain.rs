@@ -16,7 +16,7 @@ use object_store::{ObjectMeta, ObjectStoreExt as _};
 use super::{ClockReading, LogScan, TenantTable, Tombstones};
 use crate::checksum;
 use crate::store::{MAX_CONCURRENT_DELETES, delete_if_exists, put_object};
-use crate::table::action::{Action, Protocol, Remove};
+use crate::table::action::{Action, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
 use crate::table::commit::txn;
 use crate::table::entry::NewBlock;
@@ -30,8 +30,7 @@ use crate::table::view::TableView;
 /// contain label values of deleted streams, and can only expire after a checkpoint.
 const MAX_UNCHECKPOINTED_AGE: Duration = Duration::from_secs(3600);
 
-/// How long checkpoints retain tombstones. This is the default of `delta.deletedFileRetentionDuration`, which
-/// Skald does not override and which other engines' vacuum relies on.
+/// How long checkpoints retain tombstones. This is Delta's default, and leaves vacuum time to catch up after an outage.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The result of [`Catalog::maintain`](crate::table::Catalog::maintain).
@@ -229,7 +228,8 @@ fn snapshot_actions(
     tombstones: Tombstones,
     now_ms: i64,
 ) -> impl Iterator<Item = serde_json::Result<Action>> {
-    let mut header = vec![Action::Protocol(Protocol::for_new_table())];
+    let mut header =
+        Vec::from_iter(snapshot.metadata.as_ref().map(|metadata| Action::Protocol(metadata.protocol())));
     header.extend(snapshot.metadata.as_deref().cloned().map(Action::MetaData));
     header.extend(snapshot.txns.iter().map(|(id, version)| txn(id, *version, now_ms)));
 

@@ -377,7 +377,7 @@ impl TenantTable {
     fn metadata_for(&self, snapshot: &Snapshot) -> Result<Metadata> {
         let metadata = match snapshot.metadata.as_deref() {
             Some(metadata) => metadata.clone(),
-            None => Metadata::for_new_table(self.config.log_retention, ClockReading::now().unix_millis()),
+            None => self.new_metadata(ClockReading::now().unix_millis()),
         };
 
         let fields = snapshot.blocks.iter().flat_map(|block| &block.summary.fields);

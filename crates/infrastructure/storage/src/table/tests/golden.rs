@@ -43,6 +43,7 @@ async fn reads_and_extends_delta_rs_log() {
     assert_eq!((snapshot.txn("i"), snapshot.txn("j"), snapshot.delete_generation()), (Some(3), Some(1), 3));
     assert_eq!(snapshot.blocks[0].summary, block("i-0").summary);
 
+    catalog.set_protecting(false);
     let committed = catalog.commit_flush(&tenant(), &flush("i", 4)).await.unwrap();
     assert_eq!(catalog.maintain(&tenant()).await.unwrap().checkpoint, Some(7));
     assert_eq!(
@@ -87,6 +88,7 @@ fn normalize(commit: &str) -> Vec<Value> {
 async fn commits_match_delta_rs_output() {
     let store = Arc::new(InMemory::new());
     let catalog = new_catalog(store.clone());
+    catalog.set_protecting(false);
     for version in 0..4 {
         catalog.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }

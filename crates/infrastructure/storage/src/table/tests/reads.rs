@@ -187,13 +187,19 @@ fn rejects_foreign_tables() {
     let schema = r#"{"type":"struct","fields":[{"name":"id","type":"long","nullable":true,"metadata":{}}]}"#;
     assert_rejected(&[PROTOCOL, &metadata(schema, "{}")], "missing table property skald.format");
     assert_rejected(
-        &[PROTOCOL, &metadata(schema, r#"{"skald.format":"2"}"#)],
-        "skald.format: expected \"1\", got \"2\"",
+        &[PROTOCOL, &metadata(schema, r#"{"skald.format":"3"}"#)],
+        "skald.format: expected \"1\" or \"2\", got \"3\"",
     );
     assert_rejected(&[PROTOCOL, &metadata(schema, r#"{"skald.format":"1"}"#)], "got (id long)");
     assert_rejected(
         &[r#"{"protocol":{"minReaderVersion":3,"minWriterVersion":7}}"#],
         "unsupported Delta protocol: reader 3",
+    );
+    assert_rejected(
+        &[
+            r#"{"protocol":{"minReaderVersion":1,"minWriterVersion":7,"writerFeatures":["skaldBlocks","rowTracking"]}}"#,
+        ],
+        "no writer feature but skaldBlocks",
     );
     assert_rejected(&[PROTOCOL], "no metadata");
     assert_rejected(&["{\"meta"], "commit 0");

@@ -201,6 +201,8 @@ async fn open_rule_store(
         tracing::info!(directory = %directory.display(), "loading rules from files; the rules API can change only those of the web UI");
         if !directory.is_dir() {
             tracing::warn!(directory = %directory.display(), "the rule directory does not exist, so there are no rules yet");
+            // Loki creates it too, and its sample file names one. If this fails, the store reports the missing directory.
+            let _ = std::fs::create_dir_all(directory);
         }
         let files = LocalRuleStore::new(directory.to_owned(), only_tenant);
         return Ok(Arc::new(PersonalRuleStore { files, bucket: beside_tables }));

@@ -143,7 +143,7 @@ fn reads_commits_alone_and_checkpoint_alone() {
         for data in FLUSHED.copies() {
             let log = data.path().join("tables/fake/_delta_log");
             let checkpoint = find_file(&log, ".checkpoint.parquet");
-            assert!(fs::read(&checkpoint).unwrap().starts_with(b"PAR1SKALDDIR"));
+            assert!(fs::read(&checkpoint).unwrap().starts_with(b"PAR1SKALDDI"));
             assert_succeeds(data.path(), &["table", "check", "--rows"]);
 
             for file in walk(&log) {

@@ -22,9 +22,9 @@ struct Store {
     incidents: Incidents,
 }
 
-/// Upgrades, rolls back and upgrades again. Each build leaves entries in blocks and in the WAL, firing alerts, runs in progress
+/// Upgrades, changes to `way_back` and upgrades again. Each build leaves entries in blocks and in the WAL, firing alerts, runs in progress
 /// and a waiting message.
-pub(super) fn run(previous: &Path, next: &Path) -> Result<()> {
+pub(super) fn run(previous: &Path, next: &Path, way_back: &Path) -> Result<()> {
     let directory = crate::temp_dir("skald-upgrade-")?;
     let config = "auth_enabled: false\n\
         ingester: {wal: {flush_on_shutdown: false}}\n\
@@ -32,13 +32,15 @@ pub(super) fn run(previous: &Path, next: &Path) -> Result<()> {
     let setup = Setup::new(previous, directory.path(), config)?;
     let mut store = Store { setup, pushed: Vec::new(), alerts: None, incidents: Incidents::new()? };
 
-    store.change_builds(previous, next).with_context(|| format!("see {}", directory.keep().display()))?;
+    store
+        .change_builds(previous, next, way_back)
+        .with_context(|| format!("see {}", directory.keep().display()))?;
     println!("upgrade-test: one process kept its entries, alerts and saved searches");
     Ok(())
 }
 
 impl Store {
-    fn change_builds(&mut self, previous: &Path, next: &Path) -> Result<()> {
+    fn change_builds(&mut self, previous: &Path, next: &Path, way_back: &Path) -> Result<()> {
         let client = self.setup.client();
         let server = self.start(previous)?;
         objects::push_logs(&client)?;
@@ -52,7 +54,7 @@ impl Store {
         let runs = self.renew_runs(runs).context("after the upgrade")?;
         self.leave(server, Process::kill)?;
 
-        let server = self.start(previous)?;
+        let server = self.start(way_back)?;
         let runs = self.renew_runs(runs).context("after the rollback")?;
         self.leave(server, Process::kill)?;
 
