@@ -47,9 +47,14 @@ impl Recorded {
         self.0.is_some_and(|written| written < LEVEL)
     }
 
+    /// Returns `true` if the store has the level of this release.
+    pub(crate) fn is_current(self) -> bool {
+        self.0 >= Some(LEVEL)
+    }
+
     /// Records the level of this release, after which older ones refuse to start.
     pub(crate) async fn raise(self, store: &dyn ObjectStore) -> object_store::Result<()> {
-        if self.0 < Some(LEVEL) {
+        if !self.is_current() {
             store.put(&marker(LEVEL), PutPayload::new()).await?;
         }
         Ok(())

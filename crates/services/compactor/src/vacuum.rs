@@ -430,7 +430,11 @@ async fn is_redundant(
         catalog.is_redundant(tenant, &orphan, &table.day(orphan.date).await?, removal).await
     };
     match proof.await {
-        Err(table::Error::Unreadable { .. } | table::Error::UnsupportedFormat { .. }) => Ok(false),
+        Err(
+            table::Error::Unreadable { .. }
+            | table::Error::UnsupportedFormat { .. }
+            | table::Error::Outdated { .. },
+        ) => Ok(false),
         proven => Ok(proven?),
     }
 }

@@ -100,7 +100,11 @@ fn lint_range_length(range: &RangeAggregation, interval: Duration) -> Option<Str
 /// Returns `true` if `text` contains syntax that is common in regular expressions but rare in log lines.
 fn looks_like_regex(text: &str) -> bool {
     let markers = [".*", ".+", "\\d", "\\w", "\\s", "\\b", "(?i)", "[0-9]", "[a-z]", "[A-Z]", "[^"];
-    markers.iter().any(|marker| text.contains(marker)) || (text.starts_with('^') && text.len() > 1)
+    let is_word = |part: &str| !part.is_empty() && part.chars().all(char::is_alphabetic);
+    let is_alternation = text.contains('|') && text.split('|').all(is_word);
+    is_alternation
+        || markers.iter().any(|marker| text.contains(marker))
+        || (text.starts_with('^') && text.len() > 1)
 }
 
 /// Reports an alerting query that fires regardless of its value, or separately for every stream.
@@ -241,6 +245,7 @@ mod tests {
             &["`|~ \"DAG.*failed\"`", "detected_level"],
         );
         assert_lints(r#"sum(count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0"#, "", &[]);
+        assert!(looks_like_regex("ERROR|FATAL") && !looks_like_regex("| ERROR |"));
     }
 
     #[test]

@@ -55,11 +55,11 @@ struct Column<T: DataType> {
 /// Fails if the file is malformed, or if its entries are not those that `summary` describes.
 pub(crate) fn convert(
     file: Bytes,
-    summary: &BlockSummary,
+    summary: Option<&BlockSummary>,
     options: &BlockOptions,
     fields: Option<FieldOptions>,
 ) -> Result<Converted> {
-    if summary.crc32.is_some_and(|expected| expected != crc32fast::hash(&file)) {
+    if summary.and_then(|summary| summary.crc32).is_some_and(|expected| expected != crc32fast::hash(&file)) {
         return Err(corrupt("file", "checksum mismatch"));
     }
 
@@ -76,7 +76,7 @@ pub(crate) fn convert(
     // Version 1 has no checksum of the file. The digest covers the times, lines and metadata.
     let finished = converter.writer.finish()?;
     let found = &finished.summary;
-    if found.digest != summary.digest || found.streams != summary.streams {
+    if summary.is_some_and(|summary| found.digest != summary.digest || found.streams != summary.streams) {
         return Err(corrupt("file", "the rows do not match the Delta log"));
     }
     let stream_ids = converter.stream_ids.min_max();

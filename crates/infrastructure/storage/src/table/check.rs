@@ -45,6 +45,8 @@ pub struct CheckReport {
     pub unreadable: Vec<UnreadableFile>,
     /// Unreferenced blocks that vacuum will delete.
     pub obsolete: Vec<DataFile>,
+    /// The number of intact blocks that await the [migration](Catalog::migrate).
+    pub outdated: usize,
 }
 
 /// A missing or corrupt delete request list.
@@ -194,7 +196,8 @@ impl Catalog {
 
             let mut report = CheckReport {
                 delete_generation: log.snapshot.delete_generation(),
-                corrupt: Box::pin(self.check_blocks(tenant, &log.snapshot, depth)).await?,
+                corrupt: Vec::new(),
+                outdated: 0,
                 log,
                 delete_list: None,
                 recoverable: Vec::new(),
@@ -202,6 +205,7 @@ impl Catalog {
                 superseded: Vec::new(),
                 obsolete: Vec::new(),
             };
+            Box::pin(self.check_blocks(tenant, &mut report, depth)).await?;
             let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
             // A damaged table gets back all that can be found, even if it has yet to be archived or the clock is wrong.
             let is_damaged = report.log.is_broken || !report.corrupt.is_empty();
@@ -235,13 +239,17 @@ impl Catalog {
     async fn check_blocks(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
+        report: &mut CheckReport,
         depth: VerifyDepth,
-    ) -> Result<Vec<CorruptBlock>> {
+    ) -> Result<()> {
         let mut failures = Vec::new();
         let mut sorted_runs = BTreeMap::<u64, Vec<_>>::new();
-        for block in snapshot.blocks.iter() {
+        for block in report.log.snapshot.blocks.iter() {
             let verified = self.verify_block(tenant, block, depth).await;
+            if matches!(verified, Err(Error::Outdated { .. })) {
+                report.outdated += 1;
+                continue;
+            }
             let bounds = verified.and_then(|meta| {
                 BlockBounds::read(block, &meta).map_err(|e| Error::unreadable(tenant, &block.path, e))
             });
@@ -256,15 +264,14 @@ impl Catalog {
         }
         failures.extend(sorted_runs.into_values().flat_map(find_overlaps));
 
-        let mut corrupt = Vec::new();
         for Failure { block, reason } in failures {
             let remedy = match split_corruption(self.choose_remedy(tenant, &block).await)? {
                 Checked::Intact(remedy) => remedy,
                 Checked::Corrupt(_) => Remedy::Discard(Vec::new()),
             };
-            corrupt.push(CorruptBlock { block, reason, remedy });
+            report.corrupt.push(CorruptBlock { block, reason, remedy });
         }
-        Ok(corrupt)
+        Ok(())
     }
 
     /// Returns the paths of the blocks that a lost commit must have removed: blocks whose entries are all in
@@ -456,7 +463,10 @@ impl Catalog {
         if is_removed && !blocks.lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
             return Ok(Orphan::Obsolete);
         }
-        let mut orphan = self.describe_file(tenant, file).await?;
+        let mut orphan = match self.describe_file(tenant, file).await {
+            Err(Error::Outdated { .. }) if is_removed => return Ok(Orphan::Obsolete),
+            described => described?,
+        };
         if is_removed && !blocks.lost.iter().any(|lost| lost.overlaps(&orphan)) {
             return Ok(Orphan::Obsolete);
         }

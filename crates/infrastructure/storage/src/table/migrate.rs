@@ -11,16 +11,19 @@ use super::catalog::Catalog;
 use super::commit::RewriteCommit;
 use super::entry::{BlockEntry, BlockOrigin, NewBlock};
 use super::error::{Error, Result};
-use super::paths::block_path;
-use super::snapshot::Snapshot;
+use super::files::DataFile;
+use super::paths::{block_path, partition_date};
+use super::snapshot::{NO_VERSION, Snapshot};
 use super::verify::{Checked, READ_CHUNK_BYTES, UnreadableFile, split_corruption};
 use crate::block::outdated::{Converted, convert};
-use crate::block::{self, BlockOptions, Compression, FieldOptions};
+use crate::block::{self, BlockOptions, Compression, FieldOptions, TAIL_SIZE_HINT};
 use crate::rewrite::{FINAL_LEVEL, block_name};
 
 /// A commit is due after this many bytes, long before vacuum could take the uploaded files for abandoned ones.
 const BYTES_PER_COMMIT: u64 = 256 << 20;
 const BLOCKS_PER_COMMIT: usize = 64;
+/// The writer of a file whose name does not tell its first one.
+const WRITER: &str = "migration";
 
 /// What a migration has done.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +34,10 @@ pub struct Migration {
     pub rows: u64,
     /// The blocks that are missing or corrupt. They stay in the table.
     pub failed: Vec<UnreadableFile>,
+    /// The number of converted files that the Delta log does not know. A repair adds those that the table needs.
+    pub uncommitted: usize,
+    /// Whether the Delta log needs a repair before its blocks can be replaced.
+    pub is_log_broken: bool,
 }
 
 /// The replacements that are uploaded, but not committed yet.
@@ -44,15 +51,19 @@ impl Catalog {
     /// Migrates the tenant's table, and calls `progress` after each commit. New blocks get the columns of `fields`.
     ///
     /// # Errors
-    /// Fails if the store fails or the Delta log is unreadable. Returns [`Error::Conflict`] if a compactor has removed a block meanwhile.
+    /// Fails if the store fails. Returns [`Error::Conflict`] if a compactor has removed a block meanwhile.
     pub async fn migrate(
         &self,
         tenant: &TenantId,
         fields: Option<FieldOptions>,
         progress: impl Fn(&Migration),
     ) -> Result<Migration> {
+        let mut migration = Box::pin(self.convert_uncommitted(tenant, fields.as_ref())).await?;
+        if migration.is_log_broken {
+            return Ok(migration);
+        }
+
         let base = self.snapshot(tenant).await?;
-        let mut migration = Migration::default();
         let mut batch = Batch::default();
 
         for block in base.blocks.iter() {
@@ -77,6 +88,65 @@ impl Catalog {
             progress(&migration);
         }
         Ok(migration)
+    }
+
+    /// Converts the outdated files that no commit names, such as those of a lost commit, so that a repair can read them.
+    async fn convert_uncommitted(
+        &self,
+        tenant: &TenantId,
+        fields: Option<&FieldOptions>,
+    ) -> Result<Migration> {
+        // Files are listed first, so that one which is committed meanwhile does not look uncommitted.
+        let files = self.data_files(tenant).await?;
+        let log = self.table(tenant).scan_log().await?;
+        let is_log_broken = log.is_broken || log.snapshot.version == NO_VERSION;
+        let mut migration = Migration { is_log_broken, ..Migration::default() };
+
+        for file in files {
+            let is_known =
+                log.snapshot.block(&file.path).is_some() || log.tombstones.contains_key(&file.path);
+            let Some((origin, date)) = BlockOrigin::from_path(&file.path).zip(partition_date(&file.path))
+            else {
+                continue;
+            };
+            if is_known {
+                continue;
+            }
+            // A repair reports the files that are corrupt.
+            if let Checked::Intact(Some(converted)) =
+                split_corruption(self.convert_file(tenant, &file, fields.cloned()).await)?
+            {
+                let path = block_path(
+                    date,
+                    &block_name(&BlockOrigin { writer: WRITER.into(), ..origin }, skald_runtime::random(), 0),
+                );
+                let mut upload = self.start_block_upload(tenant, &path, READ_CHUNK_BYTES as usize);
+                upload.write(converted.file).await?;
+                upload.finish().await?;
+                self.remove_file(tenant, &file.path).await?;
+                migration.uncommitted += 1;
+            }
+        }
+        Ok(migration)
+    }
+
+    /// Converts a file that has no entry in the Delta log. Returns `None` unless it is outdated.
+    pub(super) async fn convert_file(
+        &self,
+        tenant: &TenantId,
+        DataFile { path, size, .. }: &DataFile,
+        fields: Option<FieldOptions>,
+    ) -> Result<Option<Converted>> {
+        let reader = self.reader().without_caches();
+        let tail_offset = size.saturating_sub(TAIL_SIZE_HINT);
+        let meta = self.read_block_meta_with(&reader, tenant, path, *size, tail_offset).await?;
+        if !matches!(meta, Err(block::Error::Outdated { .. })) {
+            return Ok(None);
+        }
+        let file = self.read_range(tenant, path, 0..*size).await?;
+        convert_blocking(tenant, path, move || convert(file, None, &BlockOptions::default(), fields))
+            .await
+            .map(Some)
     }
 
     async fn commit_batch(
@@ -156,12 +226,19 @@ impl Catalog {
         let summary = block.summary.clone();
         let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
         let options = BlockOptions { compression, ..BlockOptions::default() };
-
-        // The `parquet` crate panics on some malformed pages.
-        let converted = skald_runtime::blocking(move || convert(file, &summary, &options, fields)).await;
-        let converted = converted.map_err(|error| Error::unreadable(tenant, &block.path, error))?;
-        converted.map_err(|error| Error::unreadable(tenant, &block.path, error))
+        convert_blocking(tenant, &block.path, move || convert(file, Some(&summary), &options, fields)).await
     }
+}
+
+async fn convert_blocking(
+    tenant: &TenantId,
+    path: &str,
+    convert: impl FnOnce() -> block::Result<Converted> + Send + 'static,
+) -> Result<Converted> {
+    // The `parquet` crate panics on some malformed pages.
+    let converted =
+        skald_runtime::blocking(convert).await.map_err(|error| Error::unreadable(tenant, path, error))?;
+    converted.map_err(|error| Error::unreadable(tenant, path, error))
 }
 
 impl Batch {

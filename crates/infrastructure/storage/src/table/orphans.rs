@@ -46,12 +46,16 @@ impl Catalog {
         let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
         let reader = self.reader().without_caches();
         let meta = self.read_block_meta_with(&reader, tenant, path, file.size, tail_offset).await?;
-        if let Err(error @ (block::Error::UnsupportedVersion { .. } | block::Error::Outdated { .. })) = &meta
-        {
+        if let Err(error @ block::Error::UnsupportedVersion { .. }) = &meta {
             return Err(Error::UnsupportedFormat {
                 table: tenant.to_string(),
                 reason: format!("{path}: {error}"),
             });
+        }
+        if let Err(block::Error::Outdated { .. }) = &meta {
+            // Only a conversion tells whether the file is intact.
+            Box::pin(self.convert_file(tenant, file, None)).await?;
+            return Err(Error::Outdated { tenant: tenant.clone() });
         }
         let summary = meta.and_then(|meta| BlockSummary::from_footer(&meta));
         let summary = summary.map_err(|e| Error::unreadable(tenant, path, e))?;

@@ -224,6 +224,7 @@ async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &
     manifest.write(target).await
 }
 
-async fn has_data(catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
+/// Returns `true` if the tenant has a Delta log or a block.
+pub(crate) async fn has_data(catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
     Ok(catalog.has_delta_log(tenant).await? || !catalog.data_files(tenant).await?.is_empty())
 }

@@ -62,6 +62,8 @@ pub(super) struct NodeContext {
     pub(super) archive: Option<Arc<Catalog>>,
     pub(super) query_memory: QueryMemory,
     pub(super) targets: Targets,
+    /// Whether the store lacked the format level of this release when the process started.
+    pub(super) was_store_behind: bool,
     /// The name of the local ingester, if any.
     pub(super) ingester_name: Option<String>,
     /// `None` in standalone mode.
@@ -106,7 +108,8 @@ impl NodeContext {
             None => open_store(config, process, &registry).await?,
         };
         let catalog = open_catalog(config, store.store.clone(), &targets, &caches, &registry).await?;
-        prepare_store(config, process, &targets, &catalog).await?;
+        let formats = format_level::Recorded::load(catalog.store()).await?;
+        prepare_store(config, process, &targets, &catalog, formats).await?;
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
             tasks.spawn_cancellable("snapshot-prefetch", prefetch_snapshots(catalog.clone()));
         }
@@ -167,6 +170,7 @@ impl NodeContext {
             audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
             expires_entries,
+            was_store_behind: !formats.is_current(),
             clock_guard: Arc::new(clock_guard),
             archive,
             clock,
@@ -295,8 +299,8 @@ async fn prepare_store(
     process: &ProcessStatus,
     targets: &Targets,
     catalog: &Catalog,
+    formats: format_level::Recorded,
 ) -> Result<()> {
-    let formats = format_level::Recorded::load(catalog.store()).await?;
     formats.check()?;
     // `formats::watch` raises the level once no member of an older release is left.
     let is_mixed = config.is_clustered() && formats.is_behind();

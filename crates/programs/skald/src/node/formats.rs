@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prometheus::IntGauge;
-use skald_cluster::MemberInfo;
+use skald_cluster::{MemberInfo, Role};
 use skald_runtime::Metric;
 use skald_storage::announcements::FALLBACK_INTERVAL;
 use skald_storage::table::Catalog;
@@ -33,6 +33,8 @@ struct Watcher {
     catalog: Arc<Catalog>,
     archive: Option<Arc<Catalog>>,
     cluster: Option<Arc<Cluster>>,
+    /// Whether this process is to protect the existing tables, which would otherwise wait for their next compaction.
+    has_tables_to_protect: bool,
     started: Instant,
     behind: IntGauge,
 }
@@ -43,6 +45,7 @@ pub(super) fn watch(context: &NodeContext) -> Result<()> {
         catalog: context.catalog.clone(),
         archive: context.archive.clone(),
         cluster: context.cluster.clone(),
+        has_tables_to_protect: context.was_store_behind && context.targets.has(Role::Compactor),
         started: Instant::now(),
         behind: Metric::new(
             "skald_cluster_members_behind",
@@ -55,7 +58,7 @@ pub(super) fn watch(context: &NodeContext) -> Result<()> {
 }
 
 impl Watcher {
-    async fn run(self) {
+    async fn run(mut self) {
         let mut previous = None;
         let mut due = Instant::now();
         loop {
@@ -89,7 +92,7 @@ impl Watcher {
         }
     }
 
-    async fn record(&self, usage: &Usage) -> object_store::Result<()> {
+    async fn record(&mut self, usage: &Usage) -> object_store::Result<()> {
         let store = self.catalog.store();
         let recorded = Recorded::load(store).await?;
         let may_raise = usage.knows_members && usage.behind.is_empty();
@@ -98,8 +101,22 @@ impl Watcher {
             for catalog in self.archive.iter().chain([&self.catalog]) {
                 catalog.set_protecting(true);
             }
+            if std::mem::take(&mut self.has_tables_to_protect) {
+                for catalog in self.archive.iter().chain([&self.catalog]) {
+                    protect_all(catalog).await;
+                }
+            }
         }
         Ok(())
+    }
+}
+
+/// The compactor reports a table that fails here, and tries again.
+async fn protect_all(catalog: &Catalog) {
+    for tenant in catalog.tenants().await.unwrap_or_default() {
+        if let Err(error) = catalog.protect(&tenant).await {
+            tracing::debug!(%tenant, %error, "failed to protect the table");
+        }
     }
 }
 
@@ -110,8 +127,6 @@ fn members_behind(members: &[MemberInfo]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use skald_cluster::Role;
-
     use super::*;
 
     fn member(name: &str, role: Role, read_level: u32) -> MemberInfo {

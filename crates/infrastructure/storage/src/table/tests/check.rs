@@ -117,7 +117,8 @@ async fn unsupported_format_is_corruption_only_if_the_checksum_differs() {
 
         let report = catalog.check(&tenant(), VerifyDepth::Footer, CODEC, &KeepAll::default()).await;
         if is_intact {
-            assert!(report.err().unwrap().to_string().contains("skald table migrate"));
+            let report = report.unwrap().unwrap();
+            assert_eq!((report.outdated, report.corrupt.len()), (1, 0));
         } else {
             assert_eq!(report.unwrap().unwrap().corrupt.len(), 1);
         }

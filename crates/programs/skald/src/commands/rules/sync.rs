@@ -19,6 +19,8 @@ use super::files::{NamespacedGroup, read_file};
 /// The ruler loads new rules in the background. This is how often and how long the command waits for that.
 const LOAD_CHECKS: usize = 30;
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How many groups a warning names.
+const MAX_NAMED_GROUPS: usize = 10;
 
 /// Arguments of `skald rules diff` and `skald rules sync`.
 #[derive(Clone, Debug, clap::Args)]
@@ -118,7 +120,11 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
     outln!("{} groups changed", changes.len());
 
     for (warning, groups) in fetch_warnings(&client, &desired).await {
-        skald_cli::write_stderr(&format!("warning: {}: {warning}", groups.join(", ")));
+        let mut names = groups[..groups.len().min(MAX_NAMED_GROUPS)].join(", ");
+        if groups.len() > MAX_NAMED_GROUPS {
+            names = format!("{names} and {} more", groups.len() - MAX_NAMED_GROUPS);
+        }
+        skald_cli::write_stderr(&format!("warning: {names}: {warning}"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -157,6 +157,14 @@ async fn process_table_once(
     if mode == Mode::Repair {
         Box::pin(catalog.repair(tenant, &report, options)).await?;
     }
+    if report.outdated > 0 {
+        let outdated = table::Error::Outdated { tenant: tenant.clone() };
+        // A repair of the log must be able to precede the migration.
+        if mode == Mode::Check {
+            return Err(outdated);
+        }
+        outln!("{outdated}");
+    }
     Ok(Some(report.problem_count()))
 }
 

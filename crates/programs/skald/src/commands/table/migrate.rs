@@ -7,7 +7,7 @@ use skald_storage::announcements::announce;
 use skald_storage::table::{Catalog, Migration, UnreadableFile};
 
 use super::TableArgs;
-use crate::backup::has_manifest;
+use crate::backup::{has_data, has_manifest};
 use crate::stores::{self, Access};
 
 /// Migrates the tables of the store, and those of its archive.
@@ -30,13 +30,13 @@ pub(super) async fn run(args: &TableArgs) -> Result<()> {
 
         for tenant in catalog.tenants().await? {
             if selected.as_ref().is_some_and(|selected| *selected != tenant)
-                || !catalog.has_delta_log(&tenant).await?
+                || !has_data(&catalog, &tenant).await?
             {
                 continue;
             }
             tables += 1;
             match Box::pin(migrate_table(&config, &catalog, &tenant)).await {
-                Ok(Migration { failed, .. }) if !failed.is_empty() => failures += 1,
+                Ok(migration) if migration.is_log_broken || !migration.failed.is_empty() => failures += 1,
                 Ok(_) => outln!("tenant {tenant} in {location} is up to date"),
                 Err(error) => {
                     outln!("error: {error:#}");
@@ -68,6 +68,14 @@ pub(crate) async fn migrate_table(
     let migration = catalog.migrate(tenant, config.compactor.compaction.field_options(), report).await?;
     for UnreadableFile { path, reason } in &migration.failed {
         outln!("error: {tenant}/{path}: {reason}; restore that file, or run `skald table repair`");
+    }
+    if migration.uncommitted > 0 {
+        outln!("tenant {tenant}: migrated {} uncommitted files", migration.uncommitted);
+    }
+    if migration.is_log_broken {
+        outln!("error: the Delta log of tenant {tenant} is damaged; run `skald table repair`");
+    } else {
+        catalog.protect(tenant).await?;
     }
     Ok(migration)
 }

@@ -94,7 +94,6 @@ fn outdated_blocks_give_the_right_answer_or_name_the_command() {
         let copy = copy(commit);
         let store = copy.path().join("store");
         assert_fails(&store, &["table", "check"], "skald table migrate");
-        assert_fails(&store, &["table", "repair"], "skald table migrate");
 
         let server = start(&store, &[]);
         let filters = ["", "|= `grüße`", "|= `second`", "| user=`bob`", "| logfmt | n=`4`", "|= `absent`"];
@@ -152,6 +151,40 @@ fn interrupted_migration_goes_on() {
 }
 
 #[test]
+fn damaged_table_is_migrated_and_repaired() {
+    const REPAIR: [&str; 2] = ["table", "repair"];
+    for commit in OUTDATED {
+        for damage in ["log", "commit", "block"] {
+            let copy = copy(commit);
+            let store = copy.path().join("store");
+            let log = store.join("tables/fake/_delta_log");
+            let mut expected = expected(true);
+            match damage {
+                "log" => fs::remove_dir_all(log).unwrap(),
+                "commit" => {
+                    let last = walk(&log).into_iter().rfind(|file| path_str(file).ends_with(".json"));
+                    write_file(&last.unwrap(), b"{");
+                }
+                _ => {
+                    write_file(&find_file(&store, "-d1-0.parquet"), b"PAR1");
+                    expected.retain(|entry| !entry.contains("after the request"));
+                }
+            }
+
+            assert_fails(&store, &MIGRATE, "skald table repair");
+            assert_succeeds(&store, &REPAIR);
+            assert_succeeds(&store, &MIGRATE);
+            assert_succeeds(&store, &["table", "check", "--rows"]);
+
+            // Without a log, the block that was archived but not yet vacuumed comes back.
+            let mut found = start(&store, &[]).golden_entries();
+            found.retain(|entry| damage != "log" || !entry.contains("archived"));
+            assert_eq!(found, expected, "{commit} {damage}");
+        }
+    }
+}
+
+#[test]
 fn export_has_the_undeleted_entries_of_its_range_once() {
     let copy = copy("3b0a144a");
     let store = copy.path().join("store");
@@ -190,10 +223,9 @@ fn table_becomes_protected_and_stays_so() {
     let table = store.join("tables/fake");
     assert_eq!(writer_version(&table), 2);
 
-    let server = start_compacting(&store, &SETTINGS);
-    server.wait_for_compaction_round();
+    let server = start(&store, &[]);
+    wait_until("the protection", || writer_version(&table) == 7);
     server.terminate();
-    assert_eq!(writer_version(&table), 7);
     assert!(store.join("tables/_skald/formats/writes-4").exists());
 
     let backup = copy.path().join("second backup");
