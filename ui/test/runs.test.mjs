@@ -129,12 +129,12 @@ export default {
     const second = Number(START / SECOND)
     const jobs = Array.from({ length: 48 }, (_, id) => {
       const node = `gpu${id % 12}`
-      const state = node === 'gpu7' ? 'FAILED' : 'COMPLETED'
+      const state = node === 'gpu7' ? 'failed' : 'succeeded'
       const owner = `user${Math.floor(id / 12)}`
       const times = { start_second: second - 1860, end_second: second - 60 }
-      const facts = { job: String(id), state, name: 'fit', owner, nodes: node, gpus: 2, ...times }
-      const stream = { job: 'slurm', job_id: String(id), stream: 'scheduler' }
-      return { stream, values: [[String(START - 60n * SECOND), JSON.stringify(facts)]] }
+      const report = { id: String(id), platform: 'Slurm', state, name: 'fit', owner, nodes: node, gpus: 2, ...times }
+      const stream = { job: 'slurm', job_id: String(id), stream: 'run_state' }
+      return { stream, values: [[String(START - 60n * SECOND), JSON.stringify(report)]] }
     })
     await server.push(jobs)
 
@@ -167,9 +167,10 @@ export default {
   async 'jobs without GPUs are grouped without GPU hours'({ page }) {
     const server = await Server.start('cpu')
     const second = Number(START / SECOND)
-    const facts = { job: '1', state: 'FAILED', owner: 'ada', start_second: second - 600, end_second: second }
-    const stream = { job: 'slurm', job_id: '1', stream: 'scheduler' }
-    await server.push([{ stream, values: [[String(START), JSON.stringify(facts)]] }])
+    const times = { start_second: second - 600, end_second: second }
+    const report = { id: '1', platform: 'Slurm', state: 'failed', owner: 'ada', ...times }
+    const stream = { job: 'slurm', job_id: '1', stream: 'run_state' }
+    await server.push([{ stream, values: [[String(START), JSON.stringify(report)]] }])
     await page.goto(`${server.url}/?tab=runs&run_group=owner`)
     await waitVisible(page.getByRole('button', { name: '1 run ada 1 failed' }))
     expect(!(await page.getByText('GPU').count()), 'the page does not speak of GPUs')
