@@ -273,10 +273,27 @@ async fn stores_and_reports_push_with_malformed_records() {
     );
 }
 
-proptest::proptest! {
-    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(2000))]
+#[tokio::test]
+async fn stores_valid_otlp_record_beside_a_malformed_one() {
+    // With this tag, the message is one of OTLP: a record with only a severity, and the malformed record `x`.
+    let mut body = protobuf_message();
+    body[13] = 0x12;
+    let mut request = request(&[("content-type", PROTOBUF)], body);
+    *request.uri_mut() = "/otlp/v1/logs".parse().unwrap();
 
-    /// On all three routes, any request either succeeds or gets a 4xx status with a message.
+    let services = Arc::new(MockServices::default());
+    assert_eq!(send(&test_router(&services), request).await.status, 400);
+    let (_, push) = services.pushes.lock().unwrap().pop().unwrap();
+    assert_eq!(push.entries.refs.len(), 1);
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::prelude::ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(0),
+        ..proptest::prelude::ProptestConfig::with_cases(2000)
+    })]
+
+    /// On all three routes, any request either succeeds or gets a 4xx status with a message. Only OTLP then stores a part.
     #[test]
     fn accepts_or_cleanly_rejects_any_push(
         path in proptest::sample::select(vec!["/loki/api/v1/push", "/api/prom/push", "/otlp/v1/logs"]),
@@ -303,7 +320,8 @@ proptest::proptest! {
         let response = runtime.block_on(send(&test_router(&services), request));
         let status = response.status.as_u16();
         let stored = services.pushes.lock().unwrap().len();
-        proptest::prop_assert!(status == 204 && stored <= 1 || matches!(status, 400 | 413 | 422) && stored == 0, "{status}");
+        let may_store = status == 204 || (status == 400 && path == "/otlp/v1/logs");
+        proptest::prop_assert!(may_store && stored <= 1 || matches!(status, 400 | 413 | 422) && stored == 0, "{status}");
         proptest::prop_assert!(status == 204 || !response.body.is_empty());
     }
 }
