@@ -5,7 +5,7 @@
 
 use super::*;
 
-const COMMITS: [&str; 3] = ["91e5a6b7", "aa3ce643", "3b0a144a"];
+const COMMITS: [&str; 4] = ["91e5a6b7", "aa3ce643", "3b0a144a", "b321e8e0"];
 /// Those of the block versions 1 and 2.
 const OUTDATED: [&str; 2] = ["91e5a6b7", "aa3ce643"];
 const MIGRATE: [&str; 2] = ["table", "migrate"];
