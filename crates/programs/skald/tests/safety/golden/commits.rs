@@ -158,6 +158,13 @@ fn damaged_table_is_migrated_and_repaired() {
             let copy = copy(commit);
             let store = copy.path().join("store");
             let log = store.join("tables/fake/_delta_log");
+            // Vacuum deletes the replaced blocks. A repair would otherwise bring them back once their tombstones have expired.
+            let live = live_blocks(&store);
+            for day in ["date=2025-01-15", "date=2025-01-16"] {
+                let files = walk(&store.join("tables/fake").join(day));
+                files.iter().filter(|file| !live.contains(file)).try_for_each(fs::remove_file).unwrap();
+            }
+
             let mut expected = expected(true);
             match damage {
                 "log" => fs::remove_dir_all(log).unwrap(),
@@ -175,11 +182,7 @@ fn damaged_table_is_migrated_and_repaired() {
             assert_succeeds(&store, &REPAIR);
             assert_succeeds(&store, &MIGRATE);
             assert_succeeds(&store, &["table", "check", "--rows"]);
-
-            // Without a log, the block that was archived but not yet vacuumed comes back.
-            let mut found = start(&store, &[]).golden_entries();
-            found.retain(|entry| damage != "log" || !entry.contains("archived"));
-            assert_eq!(found, expected, "{commit} {damage}");
+            assert_eq!(start(&store, &[]).golden_entries(), expected, "{commit} {damage}");
         }
     }
 }
