@@ -223,7 +223,7 @@ fn run_scenario(
     let now = clock::now();
     let directory = crate::temp_dir("skald-cluster-")?;
     let store = if options.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
-    let archive = Archive::new(binary, directory.path())?;
+    let mut archive = Archive::new(binary, directory.path())?;
     let settings = SETTINGS.replace("{archive}", &archive.path.display().to_string());
     let settings = settings.replace("{zone}", if options.zones { "{name}" } else { "" });
     let mut members = Members::new(&ClusterSpec {
@@ -256,7 +256,7 @@ fn run_scenario(
     };
     if let Err(error) = run_workload(&shared, pace, || scenario(&mut members, &shared)) {
         shared.add_finding(format!("{error:#}"));
-    } else if let Err(error) = finish(&mut members, &archive, &shared, options) {
+    } else if let Err(error) = finish(&mut members, &mut archive, &shared, options) {
         shared.add_finding(format!("final verification failed: {error:#}"));
     }
 
@@ -298,7 +298,7 @@ fn read_table_rows(directory: &Path) -> Result<Vec<Row>> {
 }
 
 /// Restores all members and verifies the data in memory, in the table, and through an external Delta reader.
-fn finish(members: &mut Members, archive: &Archive, shared: &Shared, options: &Options) -> Result<()> {
+fn finish(members: &mut Members, archive: &mut Archive, shared: &Shared, options: &Options) -> Result<()> {
     members.heal()?;
     let entries: u64 = shared.pushers.iter().map(PusherProgress::acknowledged).sum();
     let retries: u64 = shared.pushers.iter().map(|p| p.retries.load(Ordering::Relaxed)).sum();
@@ -324,6 +324,8 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, options: &O
     expirer::await_day_index(shared)?;
     expirer::finish(shared)?;
 
+    // After an upgrade, only the new build can read the archive.
+    archive.setup.binary.clone_from(&members.cli_setup().binary);
     members.stop_all_but_compactors()?;
     table::await_convergence(members, archive, shared)?;
     members.stop_all()?;
