@@ -24,7 +24,7 @@ use crate::os::{self, Inheritance};
 
 /// The memory of each queue.
 const MAX_QUEUE_BYTES: usize = 64 << 20;
-/// The line with which the shipper lets the supervisor exit.
+/// The line with which the shipper lets the supervisor or the standby exit.
 pub(crate) const DETACH: &str = "\0";
 
 /// Begins the line of [`Feed::set_exit_code`].
@@ -73,6 +73,9 @@ pub struct Feed {
     queue: Arc<Queue>,
     background: Arc<Queue>,
     is_orphaned: Arc<AtomicBool>,
+    /// The socket of the process that prints the warnings, if there is one.
+    printer: Arc<Mutex<Option<Arc<UnixStream>>>>,
+    standby: Arc<UnixStream>,
     inheritance: Inheritance,
 }
 
@@ -81,20 +84,23 @@ impl Feed {
     pub(crate) fn receive(sockets: Sockets, inheritance: Inheritance) -> io::Result<Self> {
         (&sockets.supervisor).read_exact(&mut [0])?;
 
+        let supervisor = Arc::new(sockets.supervisor);
         let feed = Self {
             queue: Arc::default(),
             background: Arc::default(),
             is_orphaned: Arc::default(),
+            printer: Arc::new(Mutex::new(Some(supervisor.clone()))),
+            standby: Arc::new(sockets.standby),
             inheritance,
         };
-        let Self { queue, background, is_orphaned, .. } = feed.clone();
+        let Self { queue, background, is_orphaned, standby, .. } = feed.clone();
         std::thread::Builder::new().spawn(move || {
-            queue.fill_from(sockets.supervisor);
+            queue.fill_from(&supervisor);
             is_orphaned.store(true, Ordering::Relaxed);
             // Unless the supervisor has reported an exit, it was killed, and the job with it.
             queue.push(Event::now(Message::Exit(Exit::Signal(libc::SIGKILL).code())));
 
-            background.fill_from(sockets.standby);
+            background.fill_from(&standby);
             background.push(Event::now(Message::Closed));
         })?;
         Ok(feed)
@@ -110,7 +116,18 @@ impl Feed {
     /// Blocks until there is some, or returns `None` once there can be none. Call [`Feed::detach`] first, because that output
     /// begins with the supervisor's exit.
     pub fn background(&self) -> Option<Self> {
-        self.background.wait_for_output().then(|| Self { queue: self.background.clone(), ..self.clone() })
+        if !self.background.wait_for_output() {
+            return None;
+        }
+        *self.printer.lock() = Some(self.standby.clone());
+        Some(Self { queue: self.background.clone(), ..self.clone() })
+    }
+
+    /// Prints a line without control characters to the job's standard error. Returns `false` if that is out of reach,
+    /// because the feed is [detached](Feed::detach), or no process of the job holds it any more.
+    pub fn warn(&self, line: &str) -> bool {
+        let printer = self.printer.lock();
+        printer.as_deref().is_some_and(|mut socket| socket.write_all(format!("{line}\n").as_bytes()).is_ok())
     }
 
     /// Returns `true` if the supervisor has gone, so that nothing waits for the shipper.
@@ -130,12 +147,15 @@ impl Feed {
         let _ = io::stderr().write_all(line.as_bytes());
     }
 
-    /// Lets the supervisor exit. From now on, nobody reads standard error, and signals end this process.
+    /// Lets the supervisor exit, or after background output the standby. From now on, nobody reads this process's standard
+    /// error, and signals end this process.
     pub fn detach(&self) {
         for signal in TERMINATING {
             os::restore_default(signal);
         }
-        let _ = writeln!(io::stderr(), "{DETACH}");
+        if let Some(socket) = self.printer.lock().take() {
+            let _ = (&*socket).write_all(format!("{DETACH}\n").as_bytes());
+        }
     }
 }
 
@@ -194,7 +214,7 @@ impl Queue {
     }
 
     /// Adds the events of `socket` until its writer has gone.
-    fn fill_from(&self, socket: UnixStream) {
+    fn fill_from(&self, socket: &UnixStream) {
         let mut socket = BufReader::new(socket);
         while let Ok(event) = Event::read(&mut socket) {
             self.push(event);

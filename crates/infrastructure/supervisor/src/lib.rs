@@ -10,7 +10,7 @@
 //!
 //! - The *supervisor* is the process that was started. It stands in for the job, and uses neither disk nor network.
 //! - The *standby* covers what a process cannot observe about itself: `SIGKILL`, `SIGSTOP`, and who else got a signal.
-//!   After the supervisor's exit, it copies the [background output](Feed::background).
+//!   After the supervisor's exit, it copies the [background output](Feed::background), and prints the shipper's warnings.
 //! - The *shipper* runs the caller's code on a [`Feed`]. Whatever happens to it, the job never waits.
 //!
 //! The job keeps its signals and their dispositions, process group, controlling terminal, input, other descriptors,
@@ -40,6 +40,7 @@ mod standby;
 mod stream;
 
 use std::io::{self, Write as _};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::Arc;
@@ -144,7 +145,12 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
 
 /// Writes one line to standard error, unless that is blocked.
 fn warn(text: &str) {
-    if stream::is_writable(io::stderr()) {
-        let _ = rustix::io::write(io::stderr(), format!("skald: warning: {text}\n").as_bytes());
+    warn_to(io::stderr(), text);
+}
+
+/// Writes one line to `sink`, unless that is blocked.
+fn warn_to(sink: impl AsFd, text: &str) {
+    if stream::is_writable(&sink) {
+        let _ = rustix::io::write(sink, format!("skald: warning: {text}\n").as_bytes());
     }
 }

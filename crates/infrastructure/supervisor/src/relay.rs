@@ -2,17 +2,21 @@
 
 use std::convert::Infallible;
 use std::io::{self, PipeReader, PipeWriter};
-use std::os::fd::AsFd as _;
+use std::net::Shutdown;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread::Scope;
 use std::time::Duration;
 
 use rustix::io::Errno;
 
 use crate::feed::{Event, Message, Queue};
+use crate::shipper::{EXIT_TIMEOUT, print_warnings};
 use crate::standby::Standby;
-use crate::stream::{BUFFER_BYTES, Closed, Stream};
+use crate::stream::{BUFFER_BYTES, Closed, Stream, is_broken};
 
 /// How long a stream may stay open after the job's exit. A `tee` that the job has started is still copying then.
 const CLOSE_DELAY: Duration = Duration::from_millis(100);
@@ -91,23 +95,66 @@ impl Relays {
 }
 
 /// Copies the streams that are still open to their sinks and to the `shipper`, until all have closed.
+///
+/// The shipper's warnings are printed as long as a process holds standard error. If that closes with the last stream, it
+/// stays open for the warnings about the last lines, as it does at the job's exit.
 pub(crate) fn take_over(streams: Vec<Option<Stream>>, shipper: &UnixStream) {
-    let queue = Arc::<Queue>::default();
+    let queue = &Arc::<Queue>::default();
+    let has_output = &AtomicBool::new(false);
+    // The last stream is standard error, alone or with standard output.
+    let error_index = streams.len() - 1;
+    let error_sink = streams[error_index].as_ref().and_then(|stream| stream.clone_sink().ok()).map(Arc::new);
+
     std::thread::scope(|scope| {
-        let mut threads = Vec::new();
+        let (guard, running) = mpsc::sync_channel::<Infallible>(0);
+        let mut error_thread = None;
         for (index, stream) in streams.into_iter().enumerate() {
             let Some(stream) = stream else { continue };
-            let relay = Relay::new(index, Arc::new(stream), &queue);
-            threads.extend(std::thread::Builder::new().spawn_scoped(scope, move || relay.run_to_end()));
+            let relay = Relay::new(index, Arc::new(stream), queue);
+            let guard = guard.clone();
+            let thread = std::thread::Builder::new().spawn_scoped(scope, move || {
+                let _ = relay.run_to_end(has_output);
+                drop(guard);
+            });
+            if index == error_index {
+                error_thread = thread.ok();
+            }
         }
+        drop(guard);
         // If threads are short, the job's processes need theirs more.
         let _ = std::thread::Builder::new().spawn_scoped(scope, || queue.drain_into(shipper));
 
-        for thread in threads {
-            let _ = thread.join();
+        if let Some((error_thread, sink)) = error_thread.zip(error_sink)
+            && let Ok(printing) = spawn_printer(scope, shipper, sink.clone())
+        {
+            let _ = error_thread.join();
+            let is_last =
+                !is_broken(&sink) && running.recv_timeout(CLOSE_DELAY) == Err(RecvTimeoutError::Disconnected);
+            if is_last && has_output.load(Ordering::Relaxed) {
+                queue.push(Event::now(Message::Closed));
+                let _ = printing.recv_timeout(EXIT_TIMEOUT);
+            }
         }
+        // This ends the printer, and makes further warnings fail, so that the shipper knows that nobody has seen them.
+        let _ = shipper.shutdown(Shutdown::Read);
+
+        let _ = running.recv();
         queue.push(Event::now(Message::Closed));
     });
+}
+
+/// Prints the warnings of the `shipper` on a new thread. The result disconnects when that has ended.
+fn spawn_printer<'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    shipper: &'scope UnixStream,
+    sink: Arc<OwnedFd>,
+) -> io::Result<Receiver<Infallible>> {
+    let (guard, printing) = mpsc::sync_channel(0);
+    std::thread::Builder::new().spawn_scoped(scope, move || {
+        print_warnings(shipper, sink, |_| {});
+        drop(guard);
+    })?;
+    Ok(printing)
 }
 
 impl Relay {
@@ -115,10 +162,10 @@ impl Relay {
         Self { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] }
     }
 
-    fn run_to_end(mut self) -> Result<(), Closed> {
+    fn run_to_end(mut self, has_output: &AtomicBool) -> Result<(), Closed> {
         loop {
             self.stream.wait(None)?;
-            self.copy()?;
+            has_output.fetch_or(self.copy()? > 0, Ordering::Relaxed);
         }
     }
 

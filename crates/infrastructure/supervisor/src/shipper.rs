@@ -1,6 +1,7 @@
 //! Starts the shipper, feeds it, and prints its warnings.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
@@ -8,10 +9,10 @@ use std::time::Duration;
 
 use crate::feed::{DETACH, EXIT_CODE, Event, Feed, Message, Queue, Sockets};
 use crate::os::{self, Helper, Inheritance};
-use crate::warn;
+use crate::{warn, warn_to};
 
 /// How long the exit waits for a shipper that is behind or frozen. Slurm and container runtimes kill it afterward.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long it waits for one that chooses the exit code of a failed job.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,7 +54,11 @@ impl Shipper {
         let (choices, attached) = mpsc::sync_channel(2);
 
         let warnings = socket.try_clone()?;
-        let printer = spawn_paused(move || print_warnings(warnings, &choices))?;
+        let printer = spawn_paused(move || {
+            if !print_warnings(&warnings, io::stderr(), |choice| _ = choices.try_send(choice)) {
+                warn("skald-shipper has crashed; the command runs on, but its further logs are not sent");
+            }
+        })?;
 
         let events = queue.clone();
         let feeder = spawn_paused(move || {
@@ -108,17 +113,23 @@ fn spawn_paused(work: impl FnOnce() + Send + 'static) -> io::Result<SyncSender<(
     Ok(begin)
 }
 
+/// Copies the shipper's warnings to `sink`. Returns `true` when it detaches, or `false` if the socket ends before.
+///
 /// The shipper does not get the real standard error, because whoever reads that would wait for its end.
-fn print_warnings(socket: UnixStream, choices: &SyncSender<Option<u8>>) {
+pub(crate) fn print_warnings(
+    socket: &UnixStream,
+    sink: impl AsFd,
+    on_exit_code: impl Fn(Option<u8>),
+) -> bool {
     for line in BufReader::new(socket).lines().map_while(Result::ok) {
         if line == DETACH {
-            return;
+            return true;
         }
         if let Some(code) = line.strip_prefix(EXIT_CODE) {
-            let _ = choices.try_send(code.parse().ok());
+            on_exit_code(code.parse().ok());
         } else {
-            warn(&line);
+            warn_to(&sink, &line);
         }
     }
-    warn("skald-shipper has crashed; the command runs on, but its further logs are not sent");
+    false
 }

@@ -63,6 +63,11 @@ pub(crate) fn is_writable(fd: impl AsFd) -> bool {
     poll(&mut [PollFd::new(&fd, PollFlags::OUT)], Some(&Timespec { tv_sec: 1, tv_nsec: 0 })) == Ok(1)
 }
 
+/// Returns `true` if the other end of `fd` has gone, as when a terminal hangs up.
+pub(crate) fn is_broken(fd: impl AsFd) -> bool {
+    poll(&mut [PollFd::new(&fd, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+}
+
 impl Stream {
     /// Returns a stream to `sink`, and the end for the job.
     fn open(sink: BorrowedFd<'_>) -> io::Result<(Self, OwnedFd)> {
@@ -83,6 +88,11 @@ impl Stream {
         };
         stream.resize();
         Ok((stream, writer))
+    }
+
+    /// Returns another descriptor of the sink, which keeps it open.
+    pub(crate) fn clone_sink(&self) -> io::Result<OwnedFd> {
+        self.sink.try_clone()
     }
 
     /// Gives a pseudoterminal the size of the terminal. Returns `true` if that has changed it.
@@ -173,9 +183,7 @@ impl Stream {
         let written_bytes = self.written_bytes.load(Ordering::Relaxed);
         let waiting_bytes = unwritten_bytes + rustix::io::ioctl_fionread(&self.source).unwrap_or(0) as usize;
 
-        let mut source = [PollFd::new(&self.source, PollFlags::empty())];
-        let _ = poll(&mut source, Some(&Timespec::default()));
-        let has_job_finished = source[0].revents().contains(PollFlags::HUP);
+        let has_job_finished = is_broken(&self.source);
         written_bytes == 0 || (has_job_finished && written_bytes + waiting_bytes > BUFFER_BYTES)
     }
 

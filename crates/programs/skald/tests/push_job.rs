@@ -1,13 +1,16 @@
 //! `skald push --exec`: a job behaves the same with and without Skald.
 
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 
+use http::StatusCode;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::{pty, termios};
@@ -17,6 +20,9 @@ use crate::support::{Server, assert_contains, list_files, poll_for, poll_until, 
 
 /// Both scripts of a situation have this function. It waits for a file, and gives up when the test's directory is gone.
 const AWAIT: &str = "await() { while [ ! -s $1 ] && [ -e job ]; do sleep 0.02; done; }";
+
+/// Begins the warnings about background output.
+const BACKGROUND: &str = "skald: warning: after the command's exit, ";
 
 /// A name, the script that starts `$JOB`, the job, and a part of the standard output.
 type Situation = [&'static str; 4];
@@ -209,6 +215,10 @@ fn job_behaves_the_same_alone_and_wrapped() {
                     if let Some(warning) = warning
                         && !["SIGKILL", "crash of the helpers"].contains(name)
                     {
+                        let (background, warnings): (Vec<_>, Vec<_>) =
+                            warnings.into_iter().partition(|text| text.starts_with(BACKGROUND));
+                        assert!(background.len() <= 1, "{name}, with {flags}: {background:?}");
+
                         // On a busy machine, the supervisor may leave before the shipper has said why.
                         let is_expected =
                             |text: &String| text.contains(warning) || text.contains("not sent yet");
@@ -309,6 +319,111 @@ fn sends_what_background_processes_write_after_the_exit() {
     assert_eq!(job.wait_with_output().unwrap().stdout, b"early\nlate\n");
     let run = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"][0];
     assert_eq!(run["status"], "failed");
+}
+
+/// A server that answers every request with one status, and the spool directory of its jobs.
+struct Endpoint {
+    status: Arc<Mutex<StatusCode>>,
+    address: String,
+    dir: tempfile::TempDir,
+    _runtime: tokio::runtime::Runtime,
+}
+
+impl Endpoint {
+    fn start() -> Self {
+        let status = Arc::new(Mutex::new(StatusCode::NO_CONTENT));
+        let current = status.clone();
+        let router = axum::Router::new().fallback(move |_: bytes::Bytes| std::future::ready(*current.lock()));
+
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = format!("--addr=http://{}", listener.local_addr().unwrap());
+        runtime.spawn(axum::serve(listener, router).into_future());
+        Self { status, address, dir: tempfile::tempdir().unwrap(), _runtime: runtime }
+    }
+
+    fn job(&self, script: &str) -> Command {
+        let mut command = skald(&["push", "--label=app=test", "--retry-timeout=0s", &self.address]);
+        command.env("TMPDIR", self.dir.path()).args(["--exec", "sh", "-c", script]);
+        command
+    }
+
+    /// Runs a job that leaves `background` behind, and answers with `status` once `push` has exited.
+    fn leave_behind(&self, background: &str, stderr: Stdio, status: StatusCode) -> (Child, ChildStdin) {
+        let mut command = self.job(&format!("exec 3<&0; ({background}) <&3 & exit 3"));
+        let mut job = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr).spawn().unwrap();
+        let input = job.stdin.take().unwrap();
+        assert_eq!(job.wait().unwrap().code(), Some(3));
+
+        *self.status.lock() = status;
+        (job, input)
+    }
+
+    /// Runs jobs until one prints `warning`.
+    fn expect_later_job_to_warn(&self, warning: &str) {
+        let warns =
+            || String::from_utf8(self.job("true").output().unwrap().stderr).unwrap().contains(warning);
+        poll_until(warns, || format!("a job that says: {warning}"));
+    }
+}
+
+#[test]
+fn warns_of_rejected_background_output() {
+    let endpoint = Endpoint::start();
+    let path = endpoint.dir.path().join("stderr");
+    let stderr = File::create(&path).unwrap().into();
+    let (job, mut input) =
+        endpoint.leave_behind("read go; echo late; read go", stderr, StatusCode::BAD_REQUEST);
+
+    input.write_all(b"go\n").unwrap();
+    let expected = format!("{BACKGROUND}some logs were rejected: server returned 400");
+    let stderr = || fs::read_to_string(&path).unwrap();
+    poll_until(|| stderr().contains(&expected), stderr);
+
+    drop(input);
+    assert_eq!(job.wait_with_output().unwrap().stdout, b"late\n");
+}
+
+#[test]
+fn names_the_spool_of_unsent_background_output() {
+    let endpoint = Endpoint::start();
+    let (job, input) =
+        endpoint.leave_behind("read go; echo late", Stdio::piped(), StatusCode::SERVICE_UNAVAILABLE);
+    drop(input);
+
+    let stderr = String::from_utf8(job.wait_with_output().unwrap().stderr).unwrap();
+    let warning = stderr.lines().find(|line| line.starts_with(BACKGROUND)).expect("a warning");
+    let (_, command) = warning.split_once("--resume '").unwrap();
+    let (spool, _) = command.split_once('\'').unwrap();
+
+    let (_data, server) = Server::start_temp(&[]);
+    let address = format!("--addr=http://{}", server.address());
+    assert!(skald(&["push", "--resume", spool, &address]).output().unwrap().status.success());
+    assert!(server.lines().contains(&"late".to_owned()), "{:?}", server.lines());
+}
+
+#[test]
+fn next_job_reports_a_loss_after_standard_error_has_closed() {
+    let endpoint = Endpoint::start();
+    let (mut job, input) =
+        endpoint.leave_behind("exec 2>&-; read go; echo late", Stdio::piped(), StatusCode::BAD_REQUEST);
+
+    // As without Skald, standard error ends while the background process is waiting.
+    io::read_to_string(job.stderr.take().unwrap()).unwrap();
+    drop(input);
+    assert_eq!(job.wait_with_output().unwrap().stdout, b"late\n");
+
+    endpoint.expect_later_job_to_warn("in an earlier job, ");
+}
+
+#[test]
+fn reports_that_a_spool_was_rejected() {
+    let endpoint = Endpoint::start();
+    *endpoint.status.lock() = StatusCode::SERVICE_UNAVAILABLE;
+    endpoint.job("echo spooled").output().unwrap();
+
+    *endpoint.status.lock() = StatusCode::BAD_REQUEST;
+    endpoint.expect_later_job_to_warn("while sending a spool, some logs were rejected: server returned 400");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
 use skald_formats::lines;
+use skald_formats::state_report::is_report_stream;
 use skald_formats::surrogates::replace_lone_surrogates;
 use skald_model::label_text::{is_label_name, sanitize_pairs};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
@@ -38,9 +39,9 @@ impl InputEntry {
         Entry { timestamp: self.timestamp, line: &self.line, metadata: &self.metadata }
     }
 
-    /// Splits an oversized entry into pieces that are one nanosecond apart.
+    /// Splits an oversized entry into pieces that are one nanosecond apart. The limit does not apply to a state report.
     pub(super) fn split(self, max_bytes: usize) -> Vec<Self> {
-        if self.line.len() <= max_bytes {
+        if self.line.len() <= max_bytes || is_report_stream(&self.labels) {
             return vec![self];
         }
 

@@ -14,6 +14,7 @@ mod server;
 mod slurm;
 mod spools;
 mod transcript;
+mod warnings;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -35,11 +36,12 @@ use crate::http::Client;
 use crate::reporter::Reporter;
 use identity::Identity;
 use judge::Judge;
-use server::{Problem, Server};
+use server::Server;
 use slurm::Controller;
 use spools::Spools;
 pub(super) use spools::remove_spool_if_sent;
 use transcript::{TERMINATED_CODE, Transcript};
+use warnings::{Problem, Subject};
 
 /// How long the job's exit waits for a server that neither answers nor fails.
 const EXIT_WAIT: Duration = Duration::from_millis(1500);
@@ -79,9 +81,10 @@ fn run_shipper(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
 async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
     let judge = args.verdict.exit_verdict.then(|| start_judge(args, &identity, feed));
     let client = connect(args).await;
-    let spools = Spools::new(args, client.as_ref().ok());
-    let outlet = Outlet::new(args, &client, &spools);
+    let spools = Spools::new(args, client.as_ref().ok(), feed);
+    let outlet = Outlet::new(args, &client, &spools, Subject::Job);
     feed.release_files();
+    spools.warnings.print_saved();
 
     let limits = match &client {
         Ok(client) => timeout(LIMITS_WAIT, ServerLimits::fetch(client)).await.unwrap_or_default(),
@@ -97,8 +100,14 @@ async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
     let send_background = async {
         let feed = feed.clone();
         if let Some(feed) = blocking(move || feed.background()).await? {
-            Outlet::new(args, &client, &spools).send(&feed, None, &mut transcript, &mut slurm).await?;
-            spools.linger(spools.volunteer()).await;
+            let outlet = Outlet::new(args, &client, &spools, Subject::Background);
+            if let Err(error) = outlet.send(&feed, None, &mut transcript, &mut slurm).await {
+                let text = format!("some logs are lost: {error:#}");
+                spools.warnings.warn(Subject::Background, Problem::Loss, &text);
+            }
+            let marker = spools.volunteer();
+            feed.detach();
+            spools.linger(marker).await;
         }
         Ok(())
     };
@@ -116,9 +125,9 @@ struct Outlet<'a> {
 }
 
 impl<'a> Outlet<'a> {
-    fn new(args: &'a Args, client: &Result<Client>, spools: &'a Spools<'a>) -> Self {
+    fn new(args: &'a Args, client: &Result<Client>, spools: &'a Spools<'a>, subject: Subject) -> Self {
         let spool = spools.create();
-        let server = Arc::new(Server::new(args, client, &spool));
+        let server = Arc::new(Server::new(args, client, &spool, &spools.warnings, subject));
         Self { args, spools, spool, server }
     }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use skald_formats::lines::{Line, LineAssembler};
+use skald_formats::state_report;
 use skald_formats::ties::ConsecutiveTies;
 use skald_model::{Labels, Timestamp};
 use skald_supervisor::MAX_STREAMS;
@@ -63,7 +64,10 @@ pub(super) struct Sources {
 }
 
 impl Parser {
-    pub(super) fn new(flags: InputFlags, limits: ServerLimits, reporter: Reporter) -> Self {
+    pub(super) fn new(flags: InputFlags, mut limits: ServerLimits, reporter: Reporter) -> Self {
+        if state_report::is_report_stream(&flags.labels(None)) {
+            limits.max_line_bytes = limits.max_line_bytes.max(state_report::MAX_BYTES);
+        }
         let max_record_bytes = match flags.format {
             InputFormat::Lines => limits.max_line_bytes,
             InputFormat::Jsonl => MAX_RECORD_BYTES,

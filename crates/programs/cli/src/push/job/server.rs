@@ -1,6 +1,5 @@
-//! Makes the shipper's requests, and warns once of each kind of problem.
+//! Makes the shipper's requests, and warns of their problems.
 
-use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use skald_sender::{Destination, DropReason, Event, Push, PushClient, PushRespons
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::console::write_stderr;
+use super::warnings::{Problem, Subject, Warnings};
 use crate::http::Client;
 use crate::push::extent::shell_quote;
 use crate::push::{Args, RateLimiter, resume};
@@ -20,24 +19,16 @@ use crate::push::{Args, RateLimiter, resume};
 /// A shorter outage, such as a restart of the server, is not worth a line in the job's output.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Problem {
-    /// Entries wait for the server.
-    Outage,
-    /// Entries could not be kept.
-    Loss,
-    /// The server refuses entries for good.
-    Rejection,
-}
-
 /// The destination of one spool's entries.
 pub(super) struct Server {
     /// `None` if the settings are invalid.
     client: Option<PushClient>,
     /// Whether the latest request has failed, other than by throttling.
     is_failing: watch::Sender<bool>,
-    /// Says where the unsent entries are. `None` if there are to be no warnings.
+    /// Says where the unsent entries are. `None` if an outage is not worth a warning.
     whereabouts: Option<String>,
+    warnings: Warnings,
+    subject: Subject,
     state: Mutex<State>,
 }
 
@@ -49,12 +40,17 @@ struct State {
     error: Option<String>,
     is_throttled: bool,
     spool_error: Option<String>,
-    reported: BTreeSet<Problem>,
 }
 
 impl Server {
-    pub(super) fn new(args: &Args, client: &Result<Client>, spool: &Result<PrivateDir>) -> Self {
-        let mut server = Self::without_warnings(args, client.as_ref().ok());
+    pub(super) fn new(
+        args: &Args,
+        client: &Result<Client>,
+        spool: &Result<PrivateDir>,
+        warnings: &Warnings,
+        subject: Subject,
+    ) -> Self {
+        let mut server = Self { subject, ..Self::for_abandoned_spool(args, client.as_ref().ok(), warnings) };
         server.state().error = client.as_ref().err().map(|error| format!("{error:#}"));
         server.state().spool_error = spool.as_ref().err().map(|error| format!("{error:#}"));
 
@@ -73,12 +69,14 @@ impl Server {
         server
     }
 
-    /// Returns the destination for the spool of another job, whose problems do not belong into this one's output.
-    pub(super) fn without_warnings(args: &Args, client: Option<&Client>) -> Self {
+    /// Returns the destination for an abandoned spool. It warns only of losses, because the spool outlasts an outage.
+    pub(super) fn for_abandoned_spool(args: &Args, client: Option<&Client>, warnings: &Warnings) -> Self {
         Self {
             client: client.map(Client::push_client),
             is_failing: watch::Sender::new(client.is_none()),
             whereabouts: None,
+            warnings: warnings.clone(),
+            subject: Subject::Spool,
             state: Mutex::new(State { rate_limiter: args.rate.map(RateLimiter::new), ..State::default() }),
         }
     }
@@ -103,13 +101,11 @@ impl Server {
     }
 
     pub(super) fn warn(&self, problem: Problem, text: &str) {
-        if self.whereabouts.is_some() && self.state().reported.insert(problem) {
-            write_stderr(&text.replace('\n', " "));
-        }
+        self.warnings.warn(self.subject, problem, text);
     }
 
     fn report_outage(&self) {
-        let whereabouts = self.whereabouts.as_deref().unwrap_or_default();
+        let Some(whereabouts) = &self.whereabouts else { return };
         let fate = if self.state().spool_error.is_some() {
             "It is tried again while the command runs".to_owned()
         } else {

@@ -13,10 +13,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skald_runtime::{CancellationToken, PrivateDir, env_var};
 use skald_sender::{SendSettings, Sender, Spool};
+use skald_supervisor::Feed;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::server::Server;
+use super::warnings::Warnings;
 use crate::http::Client;
 use crate::push::Args;
 
@@ -39,10 +41,11 @@ pub(super) struct Spools<'a> {
     destination: String,
     /// A hash of the credentials.
     credentials: String,
+    pub(super) warnings: Warnings,
 }
 
 impl<'a> Spools<'a> {
-    pub(super) fn new(args: &'a Args, client: Option<&'a Client>) -> Self {
+    pub(super) fn new(args: &'a Args, client: Option<&'a Client>, feed: &Feed) -> Self {
         let mut secrets = Vec::new();
         if let Some(client) = client {
             let headers = client.settings().headers.values().filter(|value| value.is_sensitive());
@@ -54,11 +57,14 @@ impl<'a> Spools<'a> {
         }
 
         let is_import = [u8::from(args.input.is_import())];
+        let parent = args.delivery.spool_parent();
+        let destination = short_hash(&[args.connection.destination(env_var).as_bytes(), &is_import]);
         Self {
             args,
             client,
-            parent: args.delivery.spool_parent(),
-            destination: short_hash(&[args.connection.destination(env_var).as_bytes(), &is_import]),
+            warnings: Warnings::new(feed, parent.clone(), &destination),
+            parent,
+            destination,
             credentials: if secrets.is_empty() { NO_CREDENTIALS.to_owned() } else { short_hash(&secrets) },
         }
     }
@@ -157,7 +163,7 @@ impl<'a> Spools<'a> {
     }
 
     async fn send(&self, spool: &PrivateDir) {
-        let server = Arc::new(Server::without_warnings(self.args, self.client));
+        let server = Arc::new(Server::for_abandoned_spool(self.args, self.client, &self.warnings));
         let destination = (server.clone() as _, self.send_settings(Some(spool)));
         let Ok((sender, worker)) = skald_runtime::blocking(|| Sender::open(vec![destination])).await else {
             return;
