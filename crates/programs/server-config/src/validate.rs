@@ -97,16 +97,7 @@ impl Config {
     }
 
     fn validate_archive(&self) -> Result<()> {
-        let Some(storage) = self.compactor.archive() else { return Ok(()) };
-        storage.validate("compactor.archive")?;
-
-        let archive = storage.location();
-        let tables = self.common.storage.location();
-        ensure!(
-            !is_within(&archive, &tables) && !is_within(&tables, &archive),
-            "compactor.archive ({archive}) must not overlap common.storage ({tables})"
-        );
-        Ok(())
+        self.compactor.archive().map_or(Ok(()), |storage| storage.validate("compactor.archive"))
     }
 
     /// The vacuum deletes a file that stays unreferenced for the delay. An uploaded block is unreferenced
@@ -146,9 +137,4 @@ fn is_host(text: &str) -> bool {
     let is_dotted_quad =
         text.split('.').count() >= 4 && text.split('.').all(|part| part.parse::<u32>().is_ok());
     address.parse::<IpAddr>().is_ok() || (is_name && !is_dotted_quad)
-}
-
-/// Returns `true` if `location` is `parent` or lies below it.
-fn is_within(location: &str, parent: &str) -> bool {
-    location.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

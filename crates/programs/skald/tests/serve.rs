@@ -256,6 +256,44 @@ fn explains_invalid_config() {
 }
 
 #[test]
+fn refuses_an_archive_that_overlaps_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().to_str().unwrap();
+    std::fs::create_dir(dir.path().join("tables")).unwrap();
+    std::os::unix::fs::symlink("tables", dir.path().join("link")).unwrap();
+
+    let file = format!("{root}/skald.yaml");
+    let configure = |store: &str, archive: &str| {
+        let settings = format!("common: {{storage: {store}}}\ncompactor: {{archive: {archive}}}");
+        std::fs::write(&file, settings).unwrap();
+    };
+    let directory = |name: &str| format!("{{filesystem: {{chunks_directory: '{root}/{name}'}}}}");
+    let bucket = |prefix: &str| {
+        format!("{{s3: {{bucketnames: b, endpoint: 'http://127.0.0.1:1'}}, prefix: '{prefix}'}}")
+    };
+
+    for (store, archive) in [
+        (directory("tables"), directory("tables")),
+        (directory("tables"), directory("link/old")),
+        (directory("link/new"), directory("tables")),
+        (bucket(""), bucket("old")),
+        (bucket("logs/new"), bucket("logs")),
+    ] {
+        configure(&store, &archive);
+        let error = expect_failure(&["config", "check", &file]);
+        assert!(error.contains("must not overlap common.storage"), "{store}, {archive}: {error}");
+        let serve = ["serve", "--listen=127.0.0.1:0", "--data", root, "--config.file", &file];
+        assert_eq!(expect_failure(&serve), error);
+    }
+
+    for archive in ["tables-old", "tables/../old"] {
+        configure(&directory("tables"), &directory(archive));
+        let output = run(&["config", "check", &file]);
+        assert!(output.status.success(), "{archive}: {output:?}");
+    }
+}
+
+#[test]
 fn runs_offline_commands() {
     let stdout = |arguments: &[&str]| {
         let output = run(arguments);

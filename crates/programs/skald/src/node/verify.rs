@@ -3,7 +3,7 @@
 //! `Config::load` has checked the values. This module checks what depends on the roles, and on the files that the
 //! configuration names. It uses neither stored data nor the network, and writes nothing.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use prometheus::Registry;
@@ -41,6 +41,9 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
     check_listeners(config, &targets)?;
     config.tracing.verify()?;
 
+    if let Some(archive) = config.compactor.archive() {
+        check_apart(archive, &config.common.storage)?;
+    }
     check_store(&config.common.storage).await?;
     if targets.has(Role::Ingester) && config.ingester.wal.enabled {
         check_directory(&config.ingester.wal.dir, "ingester.wal.dir")?;
@@ -48,7 +51,6 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
     if targets.has(Role::Compactor)
         && let Some(archive) = config.compactor.archive()
     {
-        check_apart(archive, &config.common.storage)?;
         check_store(archive).await.context("compactor.archive")?;
     }
     if targets.has(Role::Ruler) {
@@ -60,11 +62,10 @@ pub(super) async fn startup(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Fails if one directory is within the other, however they are spelled. The archive's mark would turn retention off.
+/// Fails if one location is within the other, however they are spelled. The archive's mark would turn retention off.
 fn check_apart(archive: &Storage, store: &Storage) -> Result<()> {
-    let (Some(archive), Some(store)) = (archive.directory(), store.directory()) else { return Ok(()) };
-    let archive = absolute_path(&archive);
-    let store = absolute_path(&store);
+    let archive = resolved_location(archive);
+    let store = resolved_location(store);
     ensure!(
         !archive.starts_with(&store) && !store.starts_with(&archive),
         "compactor.archive ({}) must not overlap common.storage ({})",
@@ -72,6 +73,11 @@ fn check_apart(archive: &Storage, store: &Storage) -> Result<()> {
         store.display()
     );
     Ok(())
+}
+
+/// Returns a directory with its symbolic links resolved, or the URL of a bucket, whose segments compare as those of a path.
+fn resolved_location(storage: &Storage) -> PathBuf {
+    storage.directory().map_or_else(|| storage.location().into(), |directory| absolute_path(&directory))
 }
 
 fn check_listeners(config: &Config, targets: &Targets) -> Result<()> {
