@@ -74,7 +74,7 @@ pub use flags::TimeFlags;
 pub use http::Client;
 pub use push::Files;
 pub use session::Session;
-pub use time::format_exact as format_time;
+pub use time::{format_exact as format_time, parse_bound as parse_time_bound};
 pub use tls::TlsFlags;
 
 use session::is_broken_pipe;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat, Utc};
 use skald_config::time::{InvalidTime, parse_time};
-use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_model::{Timestamp, rfc3339};
 use skald_records::line_time::{DateOrder, LineTime};
 
 const HALF_YEAR: Duration = Duration::from_hours(182 * 24);
@@ -26,6 +26,15 @@ pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, InvalidTime
 /// Like [`parse`], but prefixes the error with the name of the command-line flag.
 pub(crate) fn parse_flag(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<Timestamp> {
     parse(text, now).map_err(|error| anyhow::anyhow!("{flag}: {error}"))
+}
+
+/// Parses the value of `flag` as one end of a range that may be unbounded. It takes the times of `skald query`, and clamps an
+/// RFC 3339 time that no timestamp can hold, because a year such as 9999 is a common way to write "no bound".
+///
+/// # Errors
+/// Fails with the name of the flag, and examples of valid input.
+pub fn parse_bound(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<Timestamp> {
+    parse_flag(flag, text, now).or_else(|error| rfc3339::parse_saturating(text).ok_or(error))
 }
 
 /// The time zone of input timestamps that name none.
@@ -197,6 +206,15 @@ mod tests {
             let error = parse(text, NOW).unwrap_err().to_string();
             assert!(error.contains("expected for example"), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn clamps_a_bound_beyond_all_timestamps() {
+        let parse = |text| parse_bound("--to", text, NOW);
+        assert_eq!(parse("9999-12-31T00:00:00Z").unwrap(), Timestamp::MAX);
+        assert_eq!(parse("0001-01-01T00:00:00Z").unwrap(), Timestamp::MIN);
+        assert_eq!(parse("now").unwrap(), NOW);
+        assert!(parse("never").unwrap_err().to_string().starts_with("--to: invalid time"));
     }
 
     #[test]

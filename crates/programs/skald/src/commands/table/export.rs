@@ -6,7 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use prometheus::Registry;
-use skald_model::{TimeRange, Timestamp, rfc3339};
+use skald_cli::parse_time_bound;
+use skald_model::{TimeRange, Timestamp};
 use skald_removal::Resolver;
 use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::Overrides;
@@ -36,8 +37,10 @@ pub(crate) struct ExportArgs {
 }
 
 pub(super) async fn run(args: &ExportArgs) -> Result<()> {
-    let start = parse_time("--from", args.from.as_deref())?.unwrap_or(Timestamp::MIN);
-    let end = parse_time("--to", args.to.as_deref())?.unwrap_or(Timestamp::MAX);
+    let now = SystemClock.now();
+    let start =
+        args.from.as_ref().map_or(Ok(Timestamp::MIN), |text| parse_time_bound("--from", text, now))?;
+    let end = args.to.as_ref().map_or(Ok(Timestamp::MAX), |text| parse_time_bound("--to", text, now))?;
     ensure!(start < end, "--from must be before --to");
 
     let TableContext { config, catalog, tenant } = TableContext::open(&args.table, Access::Read).await?;
@@ -75,13 +78,4 @@ pub(super) async fn run(args: &ExportArgs) -> Result<()> {
     let bytes: u64 = blocks.iter().map(|block| block.summary.file_size).sum();
     outln!("copied {} blocks, {rows} rows, {bytes} bytes of tenant {tenant} to {destination}", blocks.len());
     Ok(())
-}
-
-fn parse_time(flag: &'static str, text: Option<&str>) -> Result<Option<Timestamp>> {
-    let Some(text) = text else { return Ok(None) };
-    // A year such as 9999 is a common way to write "no bound".
-    if let Some(time) = rfc3339::parse_saturating(text) {
-        return Ok(Some(time));
-    }
-    skald_config::time::parse_time(text, &chrono::Local, SystemClock.now()).map(Some).context(flag)
 }
