@@ -2,17 +2,23 @@
 
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, PutMode};
-use skald_model::{Error, Kind, Result, TenantId, TimeRange};
+use skald_model::time::SECOND;
+use skald_model::{Error, Kind, Result, TenantId, TimeRange, Timestamp};
 
 use crate::layout::Content;
 use crate::store::read_if_exists;
-use crate::table::{self, ARCHIVE_APP_ID, Catalog, INGESTER_APP_PREFIX};
+use crate::table::{self, ARCHIVE_APP_ID, BlockEntry, Catalog, INGESTER_APP_PREFIX};
 
-/// The object that holds the word `live` or `archive`.
+/// The object that holds the word `live`, `archive` or `unknown`.
 pub const PATH: &str = Content::Purpose.path();
 
-/// The first flush creates a live table within this time after its entries arrived. An archive is created when they expire.
-const MAX_FLUSH_DELAY_SECONDS: i64 = 20 * 3600;
+/// Tells an operator what [`Purpose::Unknown`] means, and how to end it.
+pub const SUSPENDED: &str = "retention is suspended, because this store may be an archive; write the word live or archive \
+                             into its _skald/purpose, and restart the servers";
+
+/// The first flush creates a live table within this time after its entries were logged. It is twelve default flush intervals,
+/// and far less than a usual retention period.
+const MAX_FLUSH_DELAY_SECONDS: i64 = 3600;
 
 /// The purpose of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +27,8 @@ pub enum Purpose {
     Live,
     /// It receives the expired entries of another store.
     Archive,
+    /// It was never recorded, and the tables prove neither. Nothing expires until an operator decides.
+    Unknown,
 }
 
 impl Purpose {
@@ -68,76 +76,80 @@ impl Purpose {
         Ok(())
     }
 
-    /// Anything but the word `live` counts as an archive, because that mistake erases nothing.
     async fn recorded(catalog: &Catalog) -> Result<Option<Self>> {
         let file = read_if_exists(catalog.store(), &Path::from(PATH)).await;
         let file = file.map_err(|error| Error::unavailable(format!("failed to read {PATH}: {error}")))?;
-        let is_live = |text: &[u8]| text.trim_ascii() == Self::Live.word().trim().as_bytes();
-        Ok(file.map(|text| if is_live(&text) { Self::Live } else { Self::Archive }))
+        Ok(file.map(|text| Self::from_word(&text)))
     }
 
-    /// Only a compactor commits to an archive, so its tables have entries, but no transaction of an ingester. A server that read
-    /// an archive may have taken a push since, so a sign of an archive outranks a flush.
+    /// A store has a known purpose only if all its tables with entries prove the same one.
     async fn infer(catalog: &Catalog) -> Result<Self> {
-        let mut has_entries = false;
-        let mut has_flush = false;
-        let mut has_archived_table = false;
+        let mut agreed = None;
         // A server that only reads an archive still writes its audit log there.
         for tenant in catalog.tenants().await?.iter().filter(|tenant| !tenant.is_audit()) {
-            match Signs::read(catalog, tenant).await {
-                Ok(signs) if signs.has_handed_over => return Ok(Self::Live),
-                Ok(signs) => {
-                    has_entries |= signs.has_entries;
-                    has_flush |= signs.has_flush;
-                    has_archived_table |= signs.began_as_archive;
-                }
+            let purpose = match Self::infer_from_table(catalog, tenant).await {
+                Ok(Some(purpose)) => purpose,
+                Ok(None) | Err(table::Error::Foreign { .. }) => continue,
                 Err(error) if error.kind() == Kind::Unavailable => return Err(error.into()),
-                Err(_) => {}
+                Err(_) => Self::Unknown,
+            };
+            if purpose != *agreed.get_or_insert(purpose) {
+                return Ok(Self::Unknown);
             }
         }
-        Ok(if has_archived_table || (has_entries && !has_flush) { Self::Archive } else { Self::Live })
+        Ok(agreed.unwrap_or(Self::Live))
+    }
+
+    /// Returns what one table proves, or `None` if it has no entries.
+    async fn infer_from_table(catalog: &Catalog, tenant: &TenantId) -> table::Result<Option<Self>> {
+        let table = catalog.view(tenant).await?;
+        if table.day_summaries().await?.is_empty() {
+            return Ok(None);
+        }
+        if table.txn(ARCHIVE_APP_ID).is_some() {
+            return Ok(Some(Self::Live));
+        }
+
+        // The commits to an archive have no transaction identifier.
+        match catalog.first_append_app_ids(tenant).await? {
+            Some(ids) if ids.is_empty() => return Ok(Some(Self::Archive)),
+            Some(ids) if ids.iter().any(is_ingester) => return Ok(Some(Self::Live)),
+            _ => {}
+        }
+
+        // The first commit is deleted a day after a checkpoint. A flush alone proves nothing, because a server that read an
+        // archive may have taken a push. But an archive still has the entries of its first commit.
+        let has_flush = table.txns.keys().any(is_ingester);
+        let Some(created) = table.created_at().filter(|_| has_flush) else { return Ok(Some(Self::Unknown)) };
+        for date in table.dates(TimeRange::new(Timestamp::MIN, created.saturating_mul(SECOND))) {
+            if table.day(date).await?.iter().any(|block| may_have_begun_archive(block, created)) {
+                return Ok(Some(Self::Unknown));
+            }
+        }
+        Ok(Some(Self::Live))
+    }
+
+    fn from_word(text: &[u8]) -> Self {
+        let is_named = |purpose: &Self| text.trim_ascii() == purpose.word().trim().as_bytes();
+        [Self::Live, Self::Archive].into_iter().find(is_named).unwrap_or(Self::Unknown)
     }
 
     fn word(self) -> &'static str {
         match self {
             Self::Live => "live\n",
             Self::Archive => "archive\n",
+            Self::Unknown => "unknown\n",
         }
     }
 }
 
-/// What one table shows of the purpose of its store.
-struct Signs {
-    has_entries: bool,
-    has_flush: bool,
-    /// Whether it has moved entries to an archive.
-    has_handed_over: bool,
-    began_as_archive: bool,
+fn is_ingester(app_id: impl AsRef<str>) -> bool {
+    app_id.as_ref().starts_with(INGESTER_APP_PREFIX)
 }
 
-impl Signs {
-    async fn read(catalog: &Catalog, tenant: &TenantId) -> table::Result<Self> {
-        let table = catalog.view(tenant).await?;
-        let oldest = table.load(table.dates(TimeRange::ALL).into_iter().min()).await?;
-        let has_entries = !oldest.blocks.is_empty();
-        let has_flush = table.txns.keys().any(|id| id.starts_with(INGESTER_APP_PREFIX));
-        let began_without_flush = catalog.began_without_txn(tenant).await?;
-
-        // The first commit is deleted a day after a checkpoint. The times of receipt remain.
-        let began_as_archive = table.original_creation().is_some_and(|created| {
-            // The time of receipt is zero if it is unknown.
-            let too_early = 1..created - MAX_FLUSH_DELAY_SECONDS;
-            began_without_flush
-                || oldest
-                    .blocks
-                    .iter()
-                    .any(|block| !has_flush || too_early.contains(&block.origin.max_received))
-        });
-        Ok(Self {
-            has_entries,
-            has_flush,
-            has_handed_over: table.txn(ARCHIVE_APP_ID).is_some(),
-            began_as_archive,
-        })
-    }
+/// Returns `true` if `block` may have entries that had arrived, and expired, before the Unix second `created`.
+fn may_have_begun_archive(block: &BlockEntry, created: i64) -> bool {
+    // Here the margin allows for a difference between the clocks of the ingester and the compactor.
+    let had_arrived = block.origin.min_received <= created + MAX_FLUSH_DELAY_SECONDS;
+    had_arrived && block.summary.min_ts / SECOND < created - MAX_FLUSH_DELAY_SECONDS
 }

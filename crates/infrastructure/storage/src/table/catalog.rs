@@ -479,12 +479,13 @@ impl Catalog {
         Ok(!self.table(tenant).list_log_files(None).await?.is_empty())
     }
 
-    /// Returns `true` if the table's first commit still exists, and added blocks without a transaction identifier.
-    pub(crate) async fn began_without_txn(&self, tenant: &TenantId) -> Result<bool> {
+    /// Returns the application IDs of the table's first commit, if that still exists and has added blocks.
+    pub(crate) async fn first_append_app_ids(&self, tenant: &TenantId) -> Result<Option<Vec<String>>> {
         let commit = read_if_exists(self.store(), &commit_path(&self.table_root(tenant), 0)).await;
         let commit = commit.map_err(|e| self.table(tenant).store_error("read the first commit", e))?;
         let replay = commit.and_then(|commit| Replay::from_commit(0, &commit).ok());
-        Ok(replay.is_some_and(|replay| !replay.changes.adds.is_empty() && replay.changes.txns.is_empty()))
+        let append = replay.filter(|replay| !replay.changes.adds.is_empty());
+        Ok(append.map(|replay| replay.changes.txns.into_iter().map(|(id, _)| id).collect()))
     }
 
     /// Writes a checkpoint if the checkpoint interval is reached, deletes expired log files, and [protects](Self::protect) the

@@ -107,10 +107,9 @@ impl TableHeader {
         self.metadata.as_ref().map(|metadata| metadata.id.as_str())
     }
 
-    /// Returns when the table was created, in Unix seconds. A repair creates it anew, so that time is then unknown.
-    pub(crate) fn original_creation(&self) -> Option<i64> {
-        let millis = self.metadata.as_ref()?.created_time?;
-        (!self.txns.keys().any(|id| id.starts_with(FORK_PREFIX))).then_some(millis / 1000)
+    /// Returns when the table was created, in Unix seconds. If the whole log was lost, that is the time of the repair.
+    pub(crate) fn created_at(&self) -> Option<i64> {
+        Some(self.metadata.as_ref()?.created_time? / 1000)
     }
 
     /// Returns the latest committed transaction version of application `id`.

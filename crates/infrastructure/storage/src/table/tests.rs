@@ -5,6 +5,7 @@ mod days;
 mod faults;
 mod golden;
 mod maintenance;
+mod purpose;
 mod reads;
 mod repair;
 mod writes;

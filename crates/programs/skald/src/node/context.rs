@@ -328,18 +328,24 @@ async fn prepare_store(
     Ok(())
 }
 
-/// Returns `true` if retention is enabled and the store is no archive, whose entries have all expired.
+/// Returns `true` if retention is enabled and the store is known to be live.
 async fn applies_retention(config: &Config, catalog: &Catalog) -> Result<bool> {
-    let is_enabled = config.compactor.removal.retention_enabled;
-    let is_archive = Purpose::settle(catalog).await? == Purpose::Archive;
-    if is_enabled && is_archive {
-        tracing::warn!(
-            location = config.common.storage.location(),
+    let purpose = Purpose::settle(catalog).await?;
+    if !config.compactor.removal.retention_enabled {
+        return Ok(false);
+    }
+
+    let location = config.common.storage.location();
+    match purpose {
+        Purpose::Live => {}
+        Purpose::Archive => tracing::warn!(
+            location,
             "ignoring retention, because this store is an archive; if it is not, write the word live into its {}",
             purpose::PATH
-        );
+        ),
+        Purpose::Unknown => tracing::error!(location, "{}", purpose::SUSPENDED),
     }
-    Ok(is_enabled && !is_archive)
+    Ok(purpose == Purpose::Live)
 }
 
 async fn open_archive(config: &Config, targets: &Targets, live: &Catalog) -> Result<Option<Arc<Catalog>>> {

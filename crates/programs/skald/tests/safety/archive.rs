@@ -1,6 +1,7 @@
 //! No server applies retention to an archive.
 
 use super::*;
+use crate::support::assert_contains;
 
 const RETENTION: [&str; 2] =
     ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=48h"];
@@ -60,6 +61,48 @@ fn flush_does_not_make_an_archive_live() {
         let lines = Server::start(data.path(), &RETENTION).all_lines().unwrap();
         assert_eq!(lines[0], "archived", "{arguments:?}");
     }
+}
+
+/// Flushes a push to the store in `data`. Then leaves it as 0.4 does a day later: without its first commit, or a purpose.
+fn push_and_age(data: &Path, line: &str) {
+    let log = data.join("tables/fake/_delta_log");
+    let server = start_compacting(data, &["--set=table.checkpoint_interval=1"]);
+    server.push_aged("new", 0, &[line]).flush();
+    wait_until("a checkpoint", || {
+        let hint = fs::read(log.join("_last_checkpoint")).unwrap_or_default();
+        serde_json::from_slice::<Value>(&hint).is_ok_and(|hint| hint["version"].as_i64() > Some(0))
+    });
+    server.terminate();
+
+    fs::remove_file(log.join("00000000000000000000.json")).unwrap();
+    fs::remove_file(data.join("tables").join(skald_storage::purpose::PATH)).unwrap();
+}
+
+#[test]
+fn old_archive_of_imports_with_a_flush_keeps_its_entries() {
+    let data = tempfile::tempdir().unwrap();
+    write_archive(data.path());
+    push_and_age(data.path(), "stray");
+
+    let server = start_compacting(data.path(), &RETENTION);
+    server.wait_for_compaction_round();
+    assert_eq!(server.all_lines().unwrap(), ["archived", "stray"]);
+}
+
+#[test]
+fn live_store_that_began_with_an_import_expires_once_it_is_declared_live() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::start(data.path(), &[]);
+    server.push_aged("a", 4, &["imported"]).flush();
+    server.terminate();
+    push_and_age(data.path(), "recent");
+
+    let server = Server::start(data.path(), &RETENTION);
+    assert_eq!(server.all_lines().unwrap(), ["imported", "recent"]);
+    assert_contains(&server.terminate().1, &["retention is suspended", "_skald/purpose"]);
+
+    fs::write(data.path().join("tables").join(skald_storage::purpose::PATH), "live").unwrap();
+    assert_eq!(Server::start(data.path(), &RETENTION).all_lines().unwrap(), ["recent"]);
 }
 
 #[test]

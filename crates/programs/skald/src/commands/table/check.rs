@@ -46,7 +46,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     let mut config = args.config.load()?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
-    if Purpose::read(&catalog).await? == Purpose::Archive {
+    if Purpose::read(&catalog).await? != Purpose::Live {
         config.compactor.removal.retention_enabled = false;
     }
 
