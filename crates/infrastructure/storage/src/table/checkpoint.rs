@@ -8,7 +8,7 @@ mod subfiles;
 mod write;
 
 pub(super) use read::{read, read_subfile, read_tombstones};
-pub(super) use reconcile::{Checkpoint, from_actions, from_log};
+pub(super) use reconcile::{Checkpoint, CheckpointBuilder, from_actions, from_log};
 pub(super) use subfiles::{Directory, Subfile, seal};
 
 use serde::{Deserialize, Serialize};

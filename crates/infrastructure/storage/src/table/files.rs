@@ -36,7 +36,7 @@ pub struct DataFile {
 
 impl DataFile {
     /// Returns `None` unless `object` is in a partition of the table at `root`.
-    fn from_object(object: &ObjectMeta, root: &Path) -> Option<Self> {
+    pub(super) fn from_object(object: &ObjectMeta, root: &Path) -> Option<Self> {
         let parts: Vec<String> =
             object.location.prefix_match(root)?.map(|part| part.as_ref().to_owned()).collect();
         let path = parts.join("/");
@@ -109,7 +109,7 @@ impl Catalog {
     }
 
     /// Returns the size of a file in bytes; `None` if it is missing.
-    pub(super) async fn file_size(&self, tenant: &TenantId, path: &str) -> Result<Option<u64>> {
+    pub(crate) async fn file_size(&self, tenant: &TenantId, path: &str) -> Result<Option<u64>> {
         match self.store.head(&self.location(tenant, path)).await {
             Ok(meta) => Ok(Some(meta.size)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),

@@ -41,15 +41,15 @@ pub(in crate::table) struct Checkpoint {
     pub(in crate::table) adds: i64,
 }
 
-/// Builds a checkpoint from the files of the `previous` checkpoint (empty if there is none) and all later
-/// commits, in order. Drops tombstones older than `tombstones_since` (Unix milliseconds).
+/// Begins a checkpoint from the files of the `previous` checkpoint (empty if there is none) and all later
+/// commits, in order. Tombstones older than `tombstones_since` (Unix milliseconds) have expired.
 ///
 /// The subfiles of the days that the commits do not change are copied without being decoded.
 pub(in crate::table) fn from_log(
     previous: Vec<Bytes>,
     commits: &[Bytes],
     tombstones_since: i64,
-) -> Result<Checkpoint, LogError> {
+) -> Result<CheckpointBuilder, LogError> {
     let mut recent = RecentActions::default();
     for action in commits.iter().flat_map(|commit| action::decode(commit)) {
         recent.apply(action.map_err(|e| LogError::Corrupt(format!("invalid commit: {e}")))?)?;
@@ -71,19 +71,19 @@ pub(in crate::table) fn from_log(
     for action in recent.into_actions() {
         builder.add(action)?;
     }
-    builder.finish()
+    Ok(builder)
 }
 
-/// Builds a checkpoint from the complete state of a table. `tombstones_since` is as for [`from_log`].
+/// Begins a checkpoint from the complete state of a table. `tombstones_since` is as for [`from_log`].
 pub(in crate::table) fn from_actions(
     actions: impl Iterator<Item = serde_json::Result<Action>>,
     tombstones_since: i64,
-) -> Result<Checkpoint, LogError> {
+) -> Result<CheckpointBuilder, LogError> {
     let mut builder = CheckpointBuilder { tombstones_since, ..CheckpointBuilder::default() };
     for action in actions {
         builder.add(action.map_err(encode_error)?)?;
     }
-    builder.finish()
+    Ok(builder)
 }
 
 /// The latest protocol, metadata, `txn` per application, and file action per path in a range of commits.
@@ -132,14 +132,17 @@ impl RecentActions {
     }
 }
 
-/// Sorts actions into the subfiles of a checkpoint, dropping expired tombstones and transaction identifiers.
+/// Sorts actions into the subfiles of a checkpoint, dropping expired transaction identifiers, and the expired tombstones
+/// of deleted files.
 #[derive(Default)]
-struct CheckpointBuilder {
+pub(in crate::table) struct CheckpointBuilder {
     tombstones_since: i64,
     /// The actions of the first subfile.
     first: Vec<Action>,
     adds: BTreeMap<i32, Vec<Add>>,
     removes: BTreeMap<i32, Vec<Remove>>,
+    /// The expired tombstones, by day and path.
+    expired: BTreeMap<i32, BTreeMap<String, Remove>>,
     block_subfiles: BTreeMap<i32, BlockSubfile>,
     tombstone_subfiles: BTreeMap<i32, TombstoneSubfile>,
 }
@@ -189,22 +192,40 @@ impl CheckpointBuilder {
     }
 
     fn add(&mut self, action: Action) -> Result<(), LogError> {
+        let path = match &action {
+            Action::Add(Add { path, .. }) | Action::Remove(Remove { path, .. }) => decode_path(path)?,
+            _ => String::new(),
+        };
+        let date = partition_date(&path);
+
         if self.is_expired(&action) {
+            // A repair clears a tombstone with the timestamp 0.
+            if let (Action::Remove(remove @ Remove { deletion_timestamp: Some(1..), .. }), Some(date)) =
+                (action, date)
+            {
+                self.expired.entry(date).or_default().insert(path, remove);
+            }
             return Ok(());
         }
 
-        let date = match &action {
-            Action::Add(Add { path, .. }) | Action::Remove(Remove { path, .. }) => {
-                partition_date(&decode_path(path)?)
-            }
-            _ => None,
-        };
         match (action, date) {
             (Action::Add(add), Some(date)) => self.adds.entry(date).or_default().push(add),
             (Action::Remove(remove), Some(date)) => self.removes.entry(date).or_default().push(remove),
             (action, _) => self.first.push(action),
         }
         Ok(())
+    }
+
+    /// Returns the days that have expired tombstones.
+    pub(in crate::table) fn expired_dates(&self) -> Vec<i32> {
+        self.expired.keys().copied().collect()
+    }
+
+    /// Retains the tombstone of `path`, even if it has expired.
+    pub(in crate::table) fn retain_tombstone(&mut self, date: i32, path: &str) {
+        if let Some(remove) = self.expired.get_mut(&date).and_then(|day| day.remove(path)) {
+            self.removes.entry(date).or_default().push(remove);
+        }
     }
 
     fn is_expired(&self, action: &Action) -> bool {
@@ -223,7 +244,7 @@ impl CheckpointBuilder {
         time_ms.saturating_add(grace.as_millis() as i64) < self.tombstones_since
     }
 
-    fn finish(mut self) -> Result<Checkpoint, LogError> {
+    pub(in crate::table) fn finish(mut self) -> Result<Checkpoint, LogError> {
         self.encode_days()?;
 
         let mut actions = self.first.len() as u64;
@@ -296,6 +317,10 @@ mod tests {
 
     use super::*;
     use crate::table::action::{Add, Properties, Remove};
+
+    fn from_log(previous: Vec<Bytes>, commits: &[Bytes], since: i64) -> Result<Checkpoint, LogError> {
+        super::from_log(previous, commits, since)?.finish()
+    }
 
     /// Reads all rows and columns of a checkpoint directly with the `parquet` crate.
     fn rows(checkpoint: &Checkpoint) -> Vec<Value> {

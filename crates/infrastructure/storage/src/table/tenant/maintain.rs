@@ -17,12 +17,15 @@ use super::{ClockReading, LogScan, TenantTable, Tombstones};
 use crate::checksum;
 use crate::store::{MAX_CONCURRENT_DELETES, delete_if_exists, put_object};
 use crate::table::action::{Action, Remove};
-use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
+use crate::table::checkpoint::{self, Checkpoint, CheckpointBuilder, LastCheckpoint};
 use crate::table::commit::txn;
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, LogError, Result};
+use crate::table::files::DataFile;
 use crate::table::metrics::ObjectKind;
-use crate::table::paths::{LogFile, checkpoint_path, commits_after, last_checkpoint_path, latest_checkpoint};
+use crate::table::paths::{
+    LogFile, checkpoint_path, commits_after, format_date, last_checkpoint_path, latest_checkpoint,
+};
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 use crate::table::view::TableView;
 
@@ -30,7 +33,7 @@ use crate::table::view::TableView;
 /// contain label values of deleted streams, and can only expire after a checkpoint.
 const MAX_UNCHECKPOINTED_AGE: Duration = Duration::from_secs(3600);
 
-/// How long checkpoints retain tombstones. This is Delta's default, and leaves vacuum time to catch up after an outage.
+/// How long checkpoints retain the tombstone of a deleted file. This is Delta's default.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The result of [`Catalog::maintain`](crate::table::Catalog::maintain).
@@ -192,15 +195,35 @@ impl TenantTable {
         self.corrupt(format!("log files were deleted while building checkpoint {version}"))
     }
 
-    /// Runs `encode` on a blocking thread. Its argument is the tombstone expiry cutoff in Unix milliseconds.
+    /// Encodes the checkpoint that `begin` returns. Its argument is the tombstone expiry cutoff in Unix milliseconds.
+    ///
+    /// A tombstone lives at least as long as its file. Without it, a repair would take the file for the block of a lost
+    /// commit, and bring back the entries that were removed.
     async fn encode_checkpoint(
         &self,
-        encode: impl FnOnce(i64) -> std::result::Result<Checkpoint, LogError> + Send + 'static,
+        begin: impl FnOnce(i64) -> std::result::Result<CheckpointBuilder, LogError> + Send + 'static,
     ) -> Result<Checkpoint> {
         let since = unix_millis_ago(TOMBSTONE_RETENTION);
-        let encoded = skald_runtime::blocking(move || encode(since)).await;
-        let encoded = encoded.map_err(|e| self.encode_error("a checkpoint", e))?;
-        encoded.map_err(|e| self.log_error(e))
+        let mut builder = self.run_encoder(move || begin(since)).await?;
+
+        for date in builder.expired_dates() {
+            let partition = self.path.clone().join(format!("date={}", format_date(date)));
+            let listed = self.store.list_with_delimiter(Some(&partition)).await;
+            let objects = listed.map_err(|e| self.store_error("list the files", e))?.objects;
+            for file in objects.iter().filter_map(|object| DataFile::from_object(object, &self.path)) {
+                builder.retain_tombstone(date, &file.path);
+            }
+        }
+        self.run_encoder(move || builder.finish()).await
+    }
+
+    /// Runs one step of encoding a checkpoint on a blocking thread.
+    async fn run_encoder<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> std::result::Result<T, LogError> + Send + 'static,
+    ) -> Result<T> {
+        let result = skald_runtime::blocking(step).await.map_err(|e| self.encode_error("a checkpoint", e))?;
+        result.map_err(|e| self.log_error(e))
     }
 
     /// Deletes the log files that no version within `log_retention` needs. Returns their count.

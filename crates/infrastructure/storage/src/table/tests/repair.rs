@@ -165,6 +165,31 @@ async fn rejects_external_changes_until_repaired() {
     }
 }
 
+#[tokio::test]
+async fn expired_tombstone_lives_as_long_as_its_file() {
+    let fixture = table_with_blocks(2).await;
+    let catalog = fixture.catalog();
+    let table = catalog.table(&tenant());
+    let snapshot = catalog.snapshot(&tenant()).await.unwrap();
+    let path = snapshot.blocks[0].path.clone();
+    // The block was removed in 1970, and vacuum has not run since.
+    let tombstones = Tombstones::from([(path.clone(), 1)]);
+    let removed = Arc::new(snapshot.without_blocks(vec![path.clone()]));
+    table.checkpoint_snapshot(&removed, tombstones.clone()).await.unwrap();
+
+    let checkpoint_and_check = async |number| {
+        let catalog = fixture.catalog();
+        flush_row(&catalog, number).await;
+        catalog.table(&tenant()).write_checkpoint(&catalog.view(&tenant()).await.unwrap()).await.unwrap();
+        catalog.check(&tenant(), VerifyDepth::Footer, CODEC, &KeepAll::default()).await.unwrap().unwrap()
+    };
+    let report = checkpoint_and_check(2).await;
+    assert_eq!((report.problem_count(), report.log.tombstones), (0, tombstones));
+
+    catalog.remove_file(&tenant(), &path).await.unwrap();
+    assert!(checkpoint_and_check(3).await.log.tombstones.is_empty());
+}
+
 #[test]
 fn parses_origin_only_from_generated_names() {
     // `parse` returns the receive time, the compaction level and the delete generation that a block's name

@@ -158,13 +158,6 @@ fn damaged_table_is_migrated_and_repaired() {
             let copy = copy(commit);
             let store = copy.path().join("store");
             let log = store.join("tables/fake/_delta_log");
-            // Vacuum deletes the replaced blocks. A repair would otherwise bring them back once their tombstones have expired.
-            let live = live_blocks(&store);
-            for day in ["date=2025-01-15", "date=2025-01-16"] {
-                let files = walk(&store.join("tables/fake").join(day));
-                files.iter().filter(|file| !live.contains(file)).try_for_each(fs::remove_file).unwrap();
-            }
-
             let mut expected = expected(true);
             match damage {
                 "log" => fs::remove_dir_all(log).unwrap(),
