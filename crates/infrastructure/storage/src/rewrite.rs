@@ -63,6 +63,14 @@ pub fn compression_for_level(level: u8) -> Compression {
     if level >= FINAL_LEVEL { Compression::Strong } else { Compression::Fast }
 }
 
+/// Returns the options of a block that replaces `block` alone.
+pub(crate) fn replacement_options(block: &BlockEntry) -> BlockOptions {
+    // Any compacted block gets strong compression: even below the final level, it is kept until it expires if
+    // its slice has no other sorted run to merge with.
+    let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
+    BlockOptions { compression, ..BlockOptions::default() }
+}
+
 /// Options for a rewrite.
 #[derive(Clone, Debug)]
 pub struct RewriteOptions {
@@ -130,11 +138,8 @@ impl RewriteOptions {
         memory_bytes: u64,
         writer: String,
     ) -> Self {
-        // Any compacted block gets strong compression: even below the final level, it is kept until it expires if
-        // its slice has no other sorted run to merge with.
-        let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
         Self {
-            block: BlockOptions { compression, ..BlockOptions::default() },
+            block: replacement_options(block),
             fields: fields
                 .map(|fields| FieldOptions { retained: block.summary.fields.clone().into(), ..fields }),
             target_bytes: UNLIMITED_TARGET_BYTES,

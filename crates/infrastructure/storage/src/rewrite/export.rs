@@ -6,7 +6,9 @@ use skald_model::{LabelsRef, TenantId, TimeRange, Timestamp, Verdict};
 
 use super::{Removal, RewriteOptions, RowFilter, Union, block_name, rewrite_into};
 use crate::block::FieldOptions;
-use crate::table::{AppendCommit, BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
+use crate::table::{
+    AppendCommit, BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, Snapshot, block_path,
+};
 
 /// The writer of the exported blocks.
 const WRITER: &str = "export";
@@ -23,12 +25,7 @@ pub struct ExportOptions {
     pub memory_bytes: u64,
 }
 
-/// Drops the deleted rows and those outside the range.
-struct Unwanted {
-    range: OutsideRange,
-    deletes: Arc<dyn Removal>,
-}
-
+/// Drops the rows outside a range.
 struct OutsideRange(TimeRange);
 
 impl Catalog {
@@ -73,6 +70,10 @@ impl Catalog {
             }
 
             let is_whole = *verdict == Verdict::Keep && options.range.covers(summary.min_ts, summary.max_ts);
+            if is_whole && target.has_copy(tenant, &existing, block).await? {
+                continue;
+            }
+
             let copies = if is_whole {
                 vec![self.export_whole(tenant, block, target).await?]
             } else {
@@ -93,6 +94,15 @@ impl Catalog {
             }
         }
         Ok(())
+    }
+
+    /// Returns `true` if `table` has a verbatim copy of `block`, which is of another table.
+    async fn has_copy(&self, tenant: &TenantId, table: &Snapshot, block: &BlockEntry) -> Result<bool> {
+        // The digest does not cover the labels, but the checksum of the file does.
+        let is_copy =
+            |other: &&Arc<BlockEntry>| block.summary.crc32.is_some() && other.summary == block.summary;
+        let Some(copy) = table.blocks_for_date(block.date).iter().find(is_copy) else { return Ok(false) };
+        Ok(self.file_size(tenant, &copy.path).await? == Some(copy.size()))
     }
 
     async fn export_whole(&self, tenant: &TenantId, block: &BlockEntry, target: &Self) -> Result<NewBlock> {
@@ -116,27 +126,10 @@ impl Catalog {
         }
 
         let ExportOptions { range, deletes, fields, memory_bytes } = options;
-        let removal: Arc<dyn Removal> =
-            Arc::new(Unwanted { range: OutsideRange(*range), deletes: deletes.clone() });
+        let removal: Arc<dyn Removal> = Arc::new(Union(Box::new(OutsideRange(*range)), deletes.clone()));
         let single = RewriteOptions::for_single_block(block, fields.clone(), *memory_bytes, WRITER.into());
         let options = RewriteOptions { sorted_run_position: None, ..single };
         Ok(rewrite_into(self, target, tenant, &[vec![block.clone()]], &removal, &options).await?.blocks)
-    }
-}
-
-impl Removal for Unwanted {
-    fn verdict(
-        &self,
-        origin: &BlockOrigin,
-        labels: LabelsRef<'_>,
-        min_ts: Timestamp,
-        max_ts: Timestamp,
-    ) -> Verdict<RowFilter> {
-        Union(&self.range, &*self.deletes).verdict(origin, labels, min_ts, max_ts)
-    }
-
-    fn generation(&self) -> u64 {
-        self.deletes.generation()
     }
 }
 

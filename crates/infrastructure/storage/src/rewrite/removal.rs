@@ -1,5 +1,7 @@
 //! Row filter that applies delete requests and retention during a rewrite.
 
+use std::ops::Deref;
+
 use skald_model::{LabelsRef, Timestamp, Verdict};
 
 pub use crate::block::merge::RowFilter;
@@ -42,9 +44,13 @@ impl Removal for KeepAll {
 }
 
 /// A [`Removal`] that drops the rows that either of two others drops.
-pub(crate) struct Union<'a>(pub(crate) &'a dyn Removal, pub(crate) &'a dyn Removal);
+pub(crate) struct Union<A, B>(pub(crate) A, pub(crate) B);
 
-impl Removal for Union<'_> {
+impl<A, B> Removal for Union<A, B>
+where
+    A: Deref<Target: Removal> + Send + Sync,
+    B: Deref<Target: Removal> + Send + Sync,
+{
     fn verdict(
         &self,
         origin: &BlockOrigin,
@@ -52,7 +58,8 @@ impl Removal for Union<'_> {
         min_ts: Timestamp,
         max_ts: Timestamp,
     ) -> Verdict<RowFilter> {
-        match [self.0, self.1].map(|removal| removal.verdict(origin, labels, min_ts, max_ts)) {
+        match [self.0.verdict(origin, labels, min_ts, max_ts), self.1.verdict(origin, labels, min_ts, max_ts)]
+        {
             [Verdict::Drop, _] | [_, Verdict::Drop] => Verdict::Drop,
             [Verdict::Keep, verdict] | [verdict, Verdict::Keep] => verdict,
             [Verdict::Check(mut first), Verdict::Check(mut second)] => {

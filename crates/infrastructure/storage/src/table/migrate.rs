@@ -16,8 +16,8 @@ use super::paths::{block_path, partition_date};
 use super::snapshot::{NO_VERSION, Snapshot};
 use super::verify::{Checked, READ_CHUNK_BYTES, UnreadableFile, split_corruption};
 use crate::block::outdated::{Converted, convert};
-use crate::block::{self, BlockOptions, Compression, FieldOptions, TAIL_SIZE_HINT};
-use crate::rewrite::{FINAL_LEVEL, block_name};
+use crate::block::{self, BlockOptions, FieldOptions, TAIL_SIZE_HINT};
+use crate::rewrite::{FINAL_LEVEL, block_name, replacement_options};
 
 /// A commit is due after this many bytes, long before vacuum could take the uploaded files for abandoned ones.
 const BYTES_PER_COMMIT: u64 = 256 << 20;
@@ -224,8 +224,7 @@ impl Catalog {
     ) -> Result<Converted> {
         let file = self.read_range(tenant, &block.path, 0..block.size()).await?;
         let summary = block.summary.clone();
-        let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
-        let options = BlockOptions { compression, ..BlockOptions::default() };
+        let options = replacement_options(block);
         convert_blocking(tenant, &block.path, move || convert(file, Some(&summary), &options, fields)).await
     }
 }
