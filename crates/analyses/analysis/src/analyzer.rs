@@ -139,6 +139,14 @@ impl Analyzer {
         Ok(all)
     }
 
+    /// Returns the newest `limit` entries of `selection`, without further ties.
+    ///
+    /// # Errors
+    /// See [`Self::summarize`].
+    pub async fn sample(&self, selection: &Selection, limit: usize) -> Result<Page> {
+        Pager::new(self, selection.clone(), Direction::Backward).sample(limit).await
+    }
+
     /// Returns an empty reservation of query memory.
     pub fn reservation(&self) -> Reservation {
         Reservation(Some(Arc::new(self.memory.new_tenant_reservation(&self.tenant))))

@@ -138,6 +138,16 @@ impl Pager {
         Ok(page)
     }
 
+    /// Returns the next `limit` entries without further ties, or as many as fit.
+    pub(crate) async fn sample(self, mut limit: usize) -> Result<Page> {
+        loop {
+            match self.fetch(RangeQuery { with_ties: false, ..self.next_query(limit) }).await {
+                Err(error) if is_memory_error(&error) && limit > 1 => limit = limit.div_ceil(SHRINK_DIVISOR),
+                result => return result,
+            }
+        }
+    }
+
     /// Returns what is kept of one successful query, which can be nothing.
     async fn read_part(&mut self, limit: usize) -> Result<Page> {
         if let Some((timestamp, Split::Hash(boundary))) = self.position.split {

@@ -88,7 +88,7 @@ pub(crate) async fn discover(
         format!("{RUN_LINES}|{IMPORT_ERRORS}")
     };
     let runs = search(analyzer, selection, &pattern).await?;
-    Ok(runs.into_iter().map(|locator| Found { locator, lines: 0 }).collect())
+    Ok(runs.into_iter().map(|locator| Found { locator, lines: 0, entries: 0 }).collect())
 }
 
 async fn search(analyzer: &Analyzer, selection: &Selection, pattern: &str) -> Result<Vec<Locator>> {

@@ -52,6 +52,8 @@ pub(super) struct Candidate {
     pub(super) filters: String,
     /// Whether its identity is that of a stream with a pod.
     pub(super) has_pod: bool,
+    /// The labels of the streams of its whole run, if it was found by its identity.
+    pub(super) streams: BTreeSet<Labels>,
     /// Its substreams, by the label and the name of their node.
     pub(super) senders: BTreeMap<(&'static str, String), Vec<Substream>>,
     /// The longest pause that its labels state.

@@ -1,8 +1,12 @@
 //! Finds the runs that have lines in a selection, by the [identity](skald_diagnosis::identity) of each stream.
 
+mod part;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher as _;
 
+use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity::{self, FILENAME, Identity, TRAINING, run_file};
@@ -10,11 +14,14 @@ use skald_diagnosis::paths::{RunFile, join_task_files};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Limits, Matcher, Result, Selector, TimeRange, Timestamp};
-use skald_records::origin::Part;
+use skald_records::origin;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
+use skald_rpc::memory::{RequestMemory, is_memory_error};
+use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
+use self::part::{Example, Part};
 use crate::airflow;
-use crate::candidate::{SERVICE, add_matcher, any_of, label_filters};
+use crate::candidate::{MAX_MATCHER_VALUES, SERVICE, add_matcher, any_of, label_filters, none_of};
 use crate::resolve::MARGIN;
 use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
 
@@ -25,6 +32,10 @@ const MAX_SCANNED_BLOCKS: u64 = 512;
 
 /// How many words of a path find its files.
 const PATH_WORDS: usize = 6;
+/// How many entries suggest how a part is split.
+const SAMPLE_ENTRIES: usize = 1000;
+/// The memory for remembering that a run was seen.
+pub(crate) const SEEN_BYTES: usize = 24;
 
 /// Identifies a run within its tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -50,17 +61,6 @@ pub struct Locator {
     pub ranks: usize,
 }
 
-/// The runs of a selection.
-#[derive(Debug, Default)]
-pub struct Discovery {
-    /// Most recently active first.
-    pub runs: Vec<Found>,
-    /// The labels that the streams have, of those that identify runs.
-    pub keys: Vec<String>,
-    /// Whether the selection was too large to read, so that only declared runs were found.
-    pub is_from_labels: bool,
-}
-
 /// A run in a selection.
 #[derive(Debug)]
 pub struct Found {
@@ -68,6 +68,50 @@ pub struct Found {
     pub locator: Locator,
     /// The approximate number of its own lines in the selection.
     pub lines: u64,
+    /// The approximate number of its lines and reports in the selection.
+    pub entries: u64,
+}
+
+/// Finds the runs of a selection page by page. The selection chooses them, but does not decide what they are.
+///
+/// A page has as many streams as fit into the memory of a query, so that memory does not grow with their number.
+pub struct Pages {
+    analyzer: Analyzer,
+    /// The tenant's `run_selectors`.
+    selectors: Vec<Selector>,
+    selection: Selection,
+    /// What is left to do, last first.
+    pending: Vec<(Search, Part)>,
+    reach: Option<Reach>,
+    /// The labels that the streams have had, of those that identify runs.
+    keys: BTreeSet<&'static str>,
+}
+
+/// What a page is searched for.
+#[derive(Clone, Copy)]
+enum Search {
+    /// The runs that consist of streams.
+    Streams,
+    /// The runs that Airflow's statements name.
+    Airflow,
+}
+
+/// Which lines can be read to find runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Those in this range, which includes that of the selection.
+    Lines(TimeRange),
+    /// None, because the selection is too large.
+    Labels,
+}
+
+/// The most recently active of the runs in some pages.
+pub(crate) struct Newest {
+    limit: usize,
+    runs: Vec<Found>,
+    /// The hashes of the keys of all runs.
+    seen: FxHashSet<u64>,
+    memory: RequestMemory,
 }
 
 /// A substream, and what it is a part of.
@@ -80,69 +124,276 @@ pub(crate) struct Member<'s> {
 /// The values of the identifying labels of the entries that a query has matched.
 struct Matches(Vec<Labels>);
 
-/// Finds the runs of `selection`. The selection chooses them, but does not decide what they are.
+impl Pages {
+    /// Prepares to find the runs of `selection`.
+    pub fn new(analyzer: &Analyzer, limits: &Limits, selection: Selection) -> Self {
+        Self {
+            analyzer: analyzer.clone(),
+            selectors: limits.parse_run_selectors().unwrap_or_default(),
+            selection,
+            pending: vec![(Search::Airflow, Part::default()), (Search::Streams, Part::default())],
+            reach: None,
+            keys: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the next runs, or `None` at the end. A run may be in several pages, each of which counts other streams of it.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`]. The pages must not be used after an error.
+    pub async fn next(&mut self) -> Result<Option<Vec<Found>>> {
+        while let Some((search, part)) = self.pending.pop() {
+            let mut has_few_streams = false;
+            let runs = match search {
+                Search::Airflow => Box::pin(self.find_dags(&part)).await,
+                Search::Streams => {
+                    match substreams::list(&self.analyzer, &part.streams(&self.plain()?)).await {
+                        Ok(streams) if streams.is_empty() && part == Part::default() => break,
+                        Ok(streams) => {
+                            has_few_streams = true;
+                            Box::pin(self.find_in_streams(&part, streams)).await
+                        }
+                        Err(error) => Err(error),
+                    }
+                }
+            };
+
+            match runs {
+                Ok(runs) if runs.is_empty() => {}
+                Ok(runs) => return Ok(Some(runs)),
+                Err(error) if is_memory_error(&error) => {
+                    let parts = Box::pin(self.split(&part, has_few_streams)).await?.ok_or(error)?;
+                    self.pending.extend(parts.into_iter().map(|part| (search, part)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.pending.clear();
+        Ok(None)
+    }
+
+    /// Returns the labels that the streams have had so far, of those that identify runs.
+    pub(crate) fn keys(&self) -> Vec<String> {
+        crate::grouping::known_keys().filter(|key| self.keys.contains(key)).map(str::to_owned).collect()
+    }
+
+    /// Returns `true` if the selection was too large to read, so that only declared runs were found.
+    pub(crate) fn is_from_labels(&self) -> bool {
+        self.reach == Some(Reach::Labels)
+    }
+
+    /// Returns the selection without its stages.
+    fn plain(&self) -> Result<Selection> {
+        Ok(Selection {
+            query: stream_selector(&self.selection.query)?.to_string(),
+            range: self.selection.range,
+        })
+    }
+
+    async fn reach(&mut self) -> Result<Reach> {
+        if let Some(reach) = self.reach {
+            return Ok(reach);
+        }
+        let Selection { query, range } = self.plain()?;
+        // The steps of a pod may lie before the range, which has only its crash.
+        let around = TimeRange::new(range.start.minus(MARGIN), range.end.plus(MARGIN));
+        for range in [around, range] {
+            if !is_too_large(&self.analyzer.for_skald(), &Selection { query: query.clone(), range }).await {
+                return Ok(*self.reach.insert(Reach::Lines(range)));
+            }
+        }
+        Ok(*self.reach.insert(Reach::Labels))
+    }
+
+    /// Only a part that `has_few_streams` is split by structured metadata, because that leaves its streams as many as they are.
+    async fn split(&self, part: &Part, has_few_streams: bool) -> Result<Option<Vec<Part>>> {
+        let entries = self.analyzer.for_skald().sample(&part.entries(&self.plain()?), SAMPLE_ENTRIES).await?;
+        let part = part.clone();
+        let split = move |_: &_| {
+            let sample = entries.iter().map(|entry| {
+                let stream = entry.labels.stream.clone();
+                let metadata = entry.labels.structured_metadata.as_ref();
+                let labels =
+                    if has_few_streams { identity::substream(&stream, metadata) } else { stream.clone() };
+                Example { stream, labels }
+            });
+            Ok(part.split(&sample.collect()))
+        };
+        self.analyzer.compute(split).await
+    }
+
+    async fn find_dags(&mut self, part: &Part) -> Result<Vec<Found>> {
+        let is_large = self.reach().await? == Reach::Labels;
+        airflow::discover(&self.analyzer.for_skald(), &part.entries(&self.selection), is_large).await
+    }
+
+    /// Returns the runs of `part`, which has these `streams`.
+    async fn find_in_streams(&mut self, part: &Part, streams: Vec<Substream>) -> Result<Vec<Found>> {
+        if streams.is_empty() {
+            return Ok(Vec::new());
+        }
+        let filtered = if has_stages(&self.selection.query) {
+            Some(Matches::read(&self.analyzer, &part.entries(&self.selection)).await?)
+        } else {
+            None
+        };
+        let reach = self.reach().await?;
+        let streams = self.substreams(part, streams, reach).await?;
+        let has_key = |key: &&str| streams.iter().any(|stream| stream.labels.get(key).is_some());
+        self.keys.extend(crate::grouping::known_keys().filter(has_key));
+
+        let selectors = self.selectors.clone();
+        let sort = move |_: &_| {
+            let undecided = undecided_matchers(&identify(&streams, &selectors));
+            Ok((streams, selectors, undecided))
+        };
+        let (streams, selectors, undecided) = self.analyzer.compute(sort).await?;
+        let mut training = Matches(Vec::new());
+        if let (Reach::Lines(range), Some(matchers)) = (reach, undecided) {
+            let query =
+                matchers.iter().fold(self.plain()?.query, |query, matcher| add_matcher(&query, matcher));
+            let filters =
+                TRAINING.each_ref().map(|pattern| format!("|~ {}", quote(pattern.as_str()))).join(" ");
+            let lines = part.entries(&Selection { query, range }).with_stages(&filters);
+            training = Matches::read(&self.analyzer.for_skald(), &lines).await?;
+        }
+
+        let choose = move |_: &_| {
+            let members = identify(&streams, &selectors);
+            let mut chosen = training.runs(&members);
+            chosen.extend(members.iter().filter(|member| member.identity.is_declared).map(Member::key));
+            for service in members.iter().filter(|member| member.identity.is_service) {
+                chosen.remove(&service.key());
+            }
+            if let Some(filtered) = filtered {
+                chosen = &chosen & &filtered.runs(&members);
+            }
+            Ok(collect(&members, &chosen))
+        };
+        self.analyzer.compute(choose).await
+    }
+
+    /// Replaces the `streams` of `part` by their substreams, as far as the `reach` allows.
+    async fn substreams(&self, part: &Part, streams: Vec<Substream>, reach: Reach) -> Result<Vec<Substream>> {
+        let analyzer = self.analyzer.for_skald();
+        let mut selection = part.entries(&self.plain()?);
+        if part.divides_streams() {
+            return substreams::read(&analyzer, &selection, streams).await;
+        }
+        if reach == Reach::Labels {
+            let services = services_with_unknown_pods(&identify(&streams, &self.selectors));
+            if services.is_empty() {
+                return Ok(streams);
+            }
+            selection.query = add_matcher(&selection.query, &any_of(SERVICE, &services));
+        }
+        substreams::split(&analyzer, &selection, streams).await
+    }
+}
+
+/// The runs of a selection.
+pub struct Discovery {
+    /// The runs.
+    pub runs: Vec<Found>,
+}
+
+/// Finds all runs of `selection`.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selection) -> Result<Discovery> {
-    let range = selection.range;
-    let mut plain = Selection { query: stream_selector(&selection.query)?.to_string(), range };
-    let mut streams = substreams::list(analyzer, &plain).await?;
-    if streams.is_empty() {
-        return Ok(Discovery::default());
+    let mut pages = Pages::new(analyzer, limits, selection.clone());
+    let mut runs = Vec::new();
+    while let Some(page) = pages.next().await? {
+        runs.extend(page);
     }
-    let filtered =
-        if has_stages(&selection.query) { Some(Matches::read(analyzer, selection).await?) } else { None };
+    Ok(Discovery { runs })
+}
 
-    // The steps of a pod may lie before the range, which has only its crash.
-    let mut around = Selection {
-        query: plain.query.clone(),
-        range: TimeRange::new(range.start.minus(MARGIN), range.end.plus(MARGIN)),
-    };
-    let own = analyzer.for_skald();
-    let mut is_from_labels = false;
-    if is_too_large(&own, &around).await {
-        around.range = range;
-        is_from_labels = is_too_large(&own, &around).await;
-    }
-    let filters = TRAINING.each_ref().map(|pattern| format!("|~ {}", quote(pattern.as_str()))).join(" ");
-    let training = if is_from_labels {
-        Matches(Vec::new())
-    } else {
-        Matches::read(&own, &around.with_stages(&filters)).await?
-    };
-
-    let selectors = limits.parse_run_selectors().unwrap_or_default();
-    if is_from_labels {
-        let services = services_with_unknown_pods(&identify(&streams, &selectors));
-        if !services.is_empty() {
-            plain.query = add_matcher(&plain.query, &any_of(SERVICE, &services));
-            streams = substreams::split(&own, &plain, streams).await?;
-        }
-    } else {
-        streams = substreams::split(&own, &plain, streams).await?;
+impl Newest {
+    /// Prepares to keep `limit` runs.
+    pub(crate) fn new(analyzer: &Analyzer, limit: usize) -> Self {
+        Self { limit, runs: Vec::new(), seen: FxHashSet::default(), memory: analyzer.memory.clone() }
     }
 
-    let dags = airflow::discover(&own, selection, is_from_labels).await?;
-    let choose = move |_: &_| {
-        let members = identify(&streams, &selectors);
-        let mut chosen = training.runs(&members);
-        chosen.extend(members.iter().filter(|member| member.identity.is_declared).map(Member::key));
-        for service in members.iter().filter(|member| member.identity.is_service) {
-            chosen.remove(&service.key());
-        }
-        if let Some(filtered) = filtered {
-            chosen = &chosen & &filtered.runs(&members);
-        }
+    pub(crate) fn add(&mut self, page: Vec<Found>) -> Result<()> {
+        let known = self.seen.len();
+        self.seen.extend(page.iter().map(|run| run.locator.key.digest()));
+        self.memory.charge(SEEN_BYTES * (self.seen.len() - known))?;
 
-        let keys = crate::grouping::known_keys()
-            .filter(|key| streams.iter().any(|stream| stream.labels.get(key).is_some()));
-        let mut runs = collect(&members, &chosen);
-        runs.extend(dags);
-        runs.sort_by_key(|run| Reverse(run.locator.last));
-        Ok(Discovery { runs, keys: keys.map(str::to_owned).collect(), is_from_labels })
+        self.runs.extend(page);
+        self.runs.sort_by(|a, b| a.locator.key.cmp(&b.locator.key));
+        self.runs.dedup_by(|other, run| {
+            let is_same = other.locator.key == run.locator.key;
+            if is_same {
+                run.merge(other);
+            }
+            is_same
+        });
+        self.runs.sort_by_key(|run| Reverse(run.locator.last));
+        self.runs.truncate(self.limit);
+        Ok(())
+    }
+
+    /// Returns the runs that it has kept, most recently active first.
+    pub(crate) fn runs(&self) -> &[Found] {
+        &self.runs
+    }
+
+    /// Returns the number of the other runs.
+    pub(crate) fn older_runs(&self) -> usize {
+        self.seen.len().saturating_sub(self.runs.len())
+    }
+
+    /// Returns `true` if a page has had the run `key`.
+    pub(crate) fn has_seen(&self, key: &RunKey) -> bool {
+        self.seen.contains(&key.digest())
+    }
+}
+
+impl RunKey {
+    pub(crate) fn digest(&self) -> u64 {
+        Xxh3DefaultBuilder::new().hash_one(self)
+    }
+}
+
+impl Found {
+    /// Adds `other` streams of the run.
+    fn merge(&mut self, other: &Self) {
+        self.locator.widen(&other.locator);
+        self.locator.extend(other.locator.times());
+        self.lines += other.lines;
+        self.entries += other.entries;
+    }
+}
+
+/// Returns matchers for at least the streams of which only lines can tell whether they are a run. Returns `None` if there are none.
+fn undecided_matchers(members: &[Member<'_>]) -> Option<Vec<String>> {
+    let is_decided = |member: &&Member<'_>| member.identity.is_declared || member.identity.is_service;
+    let decided = BTreeSet::from_iter(members.iter().filter(is_decided).map(Member::key));
+    let (decided, undecided): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| decided.contains(&member.key()));
+    if undecided.is_empty() {
+        return None;
+    }
+
+    let mut values = BTreeMap::<_, BTreeSet<_>>::new();
+    for Member { identity, stream, .. } in decided {
+        if !identity::is_process(identity.by) {
+            values.entry(identity.by).or_default().extend(stream.stream.get(identity.by));
+        }
+    }
+    let exclusion = |(name, values): (&str, BTreeSet<&str>)| {
+        let mut own = undecided.iter().filter_map(|member| member.stream.stream.get(name));
+        // An undecided run may have a file that lies outside the range.
+        if name == FILENAME {
+            let is_useful = (1..=MAX_MATCHER_VALUES).contains(&values.len());
+            (is_useful && !own.any(|path| values.contains(path))).then(|| none_of(name, &values))
+        } else {
+            own.next().is_none().then(|| Matcher::equal(name, "").to_string())
+        }
     };
-    analyzer.compute(choose).await
+    Some(values.into_iter().filter_map(exclusion).collect())
 }
 
 /// Returns the services of the declared processes without a pod. Only their lines tell whether they are several runs.
@@ -154,16 +405,17 @@ fn services_with_unknown_pods(members: &[Member<'_>]) -> BTreeSet<String> {
 }
 
 fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>) -> Vec<Found> {
-    let mut runs = BTreeMap::new();
+    let mut runs = BTreeMap::<_, Found>::new();
     for member in members.iter().filter(|member| chosen.contains(&member.key())) {
         let Substream { stream, labels, extent } = member.stream;
         let times = TimeRange::inclusive(extent.first, extent.last);
-        let locator = Locator::new(&member.identity, stream, labels, times);
-        let found = runs.entry(member.key()).or_insert_with(|| Found { locator: locator.clone(), lines: 0 });
-        found.locator.widen(&locator);
-        found.locator.extend(times);
-        found.lines +=
-            if identity::is_reports(labels) || identity::is_events(labels) { 0 } else { extent.lines };
+        let is_output = !identity::is_reports(labels) && !identity::is_events(labels);
+        let found = Found {
+            locator: Locator::new(&member.identity, stream, labels, times),
+            lines: if is_output { extent.lines } else { 0 },
+            entries: extent.lines,
+        };
+        runs.entry(member.key()).and_modify(|run| run.merge(&found)).or_insert(found);
     }
     runs.into_values().collect()
 }
@@ -230,8 +482,9 @@ impl Locator {
             airflow::restrict(&file_selector(&identity.name), matchers)
         } else {
             if matchers.is_empty() {
-                let service =
-                    identity::origin(stream).source(Part::Service).map(|label| (label.name, label.value));
+                let service = identity::origin(stream)
+                    .source(origin::Part::Service)
+                    .map(|label| (label.name, label.value));
                 matchers.extend(
                     service.or(stream.iter().next()).map(|(name, value)| Matcher::equal(name, value)),
                 );

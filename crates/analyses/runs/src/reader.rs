@@ -47,6 +47,8 @@ const WORKER_LINES: usize = 200;
 /// How much is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
+    /// Only what decides the status.
+    Status,
     /// Enough for the status and the cause.
     List,
     /// Also the whole traceback of the cause, and a NaN loss anywhere in the run.

@@ -152,7 +152,8 @@ fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate, L
         ..Candidate::new(identity.by, &identity.run)
     };
     for member in &own {
-        let Substream { labels, extent, .. } = member.stream;
+        let Substream { stream, labels, extent } = member.stream;
+        run.streams.insert(stream.clone());
         run.add(labels, member.file.as_ref(), *extent);
         if let Some(node) = identity::origin(labels).source(Part::Node) {
             run.senders.entry((node.name, node.value.to_owned())).or_default().push(member.stream.clone());
@@ -232,6 +233,7 @@ impl Resolved {
             }
 
             let mut run = Self::for_group(trial, &self.scope.context, &trials);
+            run.candidate.streams.clone_from(&self.candidate.streams);
             run.is_superseded = is_sequence && index + 1 < trials.len();
             run.locator =
                 Locator { first: run.locator.first, last: run.locator.last, ..self.locator.clone() };

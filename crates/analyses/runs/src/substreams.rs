@@ -73,7 +73,7 @@ pub(crate) async fn split(
 }
 
 /// Returns the substreams in `streams` that have lines in `selection`. The memory of a query bounds their number.
-async fn read(analyzer: &Analyzer, selection: &Selection, streams: Vec<Substream>) -> Result<Vec<Substream>> {
+pub(crate) async fn read(analyzer: &Analyzer, selection: &Selection, streams: Vec<Substream>) -> Result<Vec<Substream>> {
     let mut names = BTreeSet::<&str>::from_iter(identity::substream_names());
     names.extend(streams.iter().flat_map(|stream| stream.stream.iter()).map(|(name, _)| name));
     let summaries = analyzer.count_by(selection, names).await?;

@@ -11,11 +11,12 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 
 use crate::airflow::TRY_MARGIN;
+use crate::evaluator::{Evaluator, describe_run, name_run};
 use crate::reader::job::ACCOUNTING_FILES;
 use crate::reader::{Depth, Examined};
 use crate::resolve::{MARGIN, resolve};
 use crate::substreams::stream_selector;
-use crate::{Evaluator, Locator, describe_run, name_run};
+use crate::Locator;
 
 // These keep an event well below the 64 KiB up to which delete requests evaluate a line.
 const MAX_NODES: usize = 1024;

@@ -100,7 +100,7 @@ impl Tenant {
         }
 
         let now = self.now();
-        for Found { locator, lines } in runs {
+        for Found { locator, lines, .. } in runs {
             let end = latest.get(&locator.key).copied().flatten();
             if end.is_some_and(|(time, recorded)| locator.last <= time && lines <= recorded) {
                 continue;

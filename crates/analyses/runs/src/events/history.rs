@@ -10,17 +10,15 @@ use skald_diagnosis::{Run, RunList};
 use skald_logql::Expr;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Matcher, Result, Selector, TimeRange, Timestamp, events, rfc3339};
-use xxhash_rust::xxh3::Xxh3;
 
 use super::{EventReader, Kinds, PAGE_EVENTS, Progress, RunEvent, STATUS_VALIDITY, selector, unrestricted};
-use crate::{discovery, limit_warning, make_ids_unique, memory_bytes};
+use crate::discovery::{self, SEEN_BYTES};
+use crate::{limit_warning, make_ids_unique, memory_bytes};
 
 /// Up to this many runs are diagnosed for each request. That is more recent than their events, and adds their settings.
 const MAX_DIAGNOSED_RUNS: u64 = 1000;
 /// LogQL for the beginning of a run's first event.
 pub(super) const STARTED: &str = r#"`{"event":"started"`"#;
-/// The memory for remembering that a run was seen.
-pub(super) const SEEN_BYTES: usize = 24;
 
 /// The recorded runs of a selection.
 pub(crate) struct History<'a> {
@@ -124,20 +122,13 @@ impl<'a> History<'a> {
         for reader in &mut self.readers {
             let Some(mut events) = reader.next_page_of(limit).await? else { continue };
 
-            events.retain(|event| self.seen.insert(hash(event)));
+            events.retain(|event| self.seen.insert(event.locator.key.digest()));
             self.analyzer.memory.charge(SEEN_BYTES * events.len())?;
             events.retain(|event| !event.kind.is_final() || event.run.last.0 >= self.range.start);
             return Ok(Some(events));
         }
         Ok(None)
     }
-}
-
-pub(super) fn hash(event: &RunEvent) -> u64 {
-    let mut hasher = Xxh3::new();
-    hasher.update(event.locator.key.by.as_bytes());
-    hasher.update(event.locator.key.run.as_bytes());
-    hasher.digest()
 }
 
 /// Returns the runs with IDs that are unique among them.

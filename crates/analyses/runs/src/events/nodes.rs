@@ -11,9 +11,10 @@ use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Result, TimeRange, Timestamp, events};
 
-use super::history::{SEEN_BYTES, STARTED, hash};
+use super::history::STARTED;
 use super::{EventReader, Kinds, PAGE_EVENTS, selector};
 use crate::MAX_REACH;
+use crate::discovery::SEEN_BYTES;
 
 /// The runs of this long count.
 const PERIOD: Duration = Duration::from_hours(7 * 24);
@@ -100,7 +101,7 @@ async fn tally_runs(analyzer: &Analyzer, range: TimeRange) -> Result<Tally> {
     let mut seen = FxHashSet::default();
     while let Some(events) = reader.next_page().await? {
         analyzer.memory.charge(SEEN_BYTES * events.len())?;
-        for event in events.iter().filter(|event| seen.insert(hash(event))) {
+        for event in events.iter().filter(|event| seen.insert(event.locator.key.digest())) {
             tally.add(&event.run);
         }
     }
