@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::epoch_day;
 use skald_model::{TimeRange, Timestamp};
 
-/// More ranges are merged with what lies between them, which bounds the stored progress.
+/// Beyond this many ranges, the two nearest are merged with what lies between them, which bounds the stored progress.
 const MAX_RANGES: usize = 64;
 
 /// Sorted, disjoint time ranges.
@@ -21,9 +21,11 @@ impl Backlog {
         self.0.push(range);
         self.0 = TimeRange::merge(std::mem::take(&mut self.0));
 
-        if self.0.len() > MAX_RANGES {
-            let oldest = self.0.remove(0);
-            self.0[0].start = oldest.start;
+        let gap_after = |index: &usize| self.0[index + 1].start.abs_diff(self.0[*index].end);
+        if self.0.len() > MAX_RANGES
+            && let Some(index) = (0..self.0.len() - 1).min_by_key(gap_after)
+        {
+            self.0[index].end = self.0.remove(index + 1).end;
         }
     }
 
@@ -90,10 +92,12 @@ mod tests {
     #[test]
     fn loses_no_time_when_it_has_too_many_ranges() {
         let mut backlog = Backlog::default();
+        backlog.add(TimeRange::new(-500, -499));
         for start in (0..1000).step_by(10) {
             backlog.add(TimeRange::new(start, start + 1));
         }
         assert_eq!(backlog.ranges().count(), MAX_RANGES);
+        assert_eq!(backlog.first(), Some(TimeRange::new(-500, -499)));
         assert!((0..1000).step_by(10).all(|time| backlog.0.iter().any(|range| range.contains(time))));
     }
 }

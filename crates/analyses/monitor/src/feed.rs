@@ -1,7 +1,7 @@
 //! The one reader of arrivals. It tells the monitor and subscriptions where entries have arrived since their cursors.
 //!
 //! Each ingester remembers its arrivals for an hour. A cursor has a position for each of them, so one that does not answer is later asked
-//! for all that it has not told. What an ingester has forgotten is in the tables, and is found by the receive times of the blocks.
+//! for all that it has not told. What an ingester has forgotten is in the tables, and is found by the [spans](ArrivalSpan) of the blocks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use skald_cluster::Topology;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, LabelPolicy, Labels, Result, Selector, TenantId, TimeRange, Timestamp};
 use skald_rpc::frontend::Requester;
-use skald_rpc::ingester::{ArrivalReport, Arrivals};
+use skald_rpc::ingester::{ArrivalReport, Arrivals, StreamArrival};
 use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::Clock;
 use skald_runtime::pool::WorkPool;
-use skald_storage::table::Catalog;
+use skald_storage::table::{ArrivalKind, ArrivalSpan, Catalog};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::{Arrival, Source};
+use crate::{Arrival, Backlog, Source};
 
 /// How long an ingester has to answer. It looks back this much further, to allow for the time that the request takes to arrive.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -136,21 +136,8 @@ impl Feed {
             changes.add(arrivals, selector, cursor.time);
         }
         if round.has_gap(cursor) {
-            let blocks = self.flushed_since(tenant, cursor.time).await?;
-            // The table is newer than the round, and only the ingesters know which of its entries are imports.
-            if !blocks.is_empty() && !selector.names_events() {
-                let later = self.round(&changes.cursor, TIMEOUT).await;
-                for arrivals in later.arrivals().filter(|arrivals| arrivals.tenant == *tenant) {
-                    changes.add_imports(arrivals, cursor.time);
-                }
-            }
-            for (arrival, first_received) in blocks {
-                changes.arrivals.push(arrival);
-                changes.late.push(LateArrival {
-                    labels: None,
-                    received: first_received,
-                    oldest: arrival.times.start,
-                });
+            for span in self.spans_since(tenant, cursor.time).await? {
+                changes.add_flushed(&span, selector, cursor.time);
             }
         }
         Ok(changes)
@@ -190,31 +177,30 @@ impl Feed {
         Round { asked_at, time, answers: absent.chain(names.zip(responses)).collect(), is_complete }
     }
 
-    /// Returns the times of each block that has entries which arrived since `cursor`, and when its first entry arrived.
+    /// Returns the times of the lines in the table that arrived since `cursor`, each with the time at which the first of them arrived.
     pub(crate) async fn flushed_since(
         &self,
         tenant: &TenantId,
         cursor: Timestamp,
     ) -> Result<Vec<(Arrival, Timestamp)>> {
+        let spans = self.spans_since(tenant, cursor).await?;
+        let lines = spans.iter().filter(|span| span.kind != ArrivalKind::Event);
+        Ok(lines.map(|span| (flushed_arrival(span, cursor), span.min_received * SECOND)).collect())
+    }
+
+    /// Returns the spans of the table's blocks that have entries which arrived since `cursor`.
+    async fn spans_since(&self, tenant: &TenantId, cursor: Timestamp) -> Result<Vec<ArrivalSpan>> {
         let second = cursor.minus(MAX_CLOCK_SKEW).div_euclid(SECOND);
         let view = self.catalog.view(tenant).await?;
 
-        let mut arrivals = Vec::new();
+        let mut spans = Vec::new();
         for (date, _) in view.day_summaries().await?.into_iter().filter(|(_, day)| day.max_received >= second)
         {
             let snapshot = view.load([date]).await?;
-            for block in
-                snapshot.blocks_for_date(date).iter().filter(|block| block.origin.max_received >= second)
-            {
-                let times = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
-                let first_received = block.origin.min_received * SECOND;
-                arrivals.push((
-                    Arrival { times, received: first_received.max(cursor), source: Source::Table },
-                    first_received,
-                ));
-            }
+            let of_day = snapshot.blocks_for_date(date).iter().flat_map(|block| block.arrivals());
+            spans.extend(of_day.filter(|span| span.max_received >= second));
         }
-        Ok(arrivals)
+        Ok(spans)
     }
 
     /// Returns an analyzer that reads through one of the query frontends.
@@ -236,6 +222,15 @@ impl Feed {
             requester: Requester::Skald,
         })
     }
+}
+
+/// Returns the arrival of those entries of `span` that were received since `cursor`.
+fn flushed_arrival(span: &ArrivalSpan, cursor: Timestamp) -> Arrival {
+    let source = match span.kind {
+        ArrivalKind::Live | ArrivalKind::Event => Source::Push,
+        ArrivalKind::Import => Source::Import,
+    };
+    Arrival { times: span.times, received: cursor.max(span.min_received * SECOND), source }
 }
 
 impl Round {
@@ -290,7 +285,7 @@ impl Changes {
                 .arrivals
                 .extend(arrivals.event_ranges.iter().map(|times| arrival(*times, Source::Push)));
         }
-        self.add_imports(arrivals, received);
+        self.arrivals.extend(arrivals.history_ranges.iter().map(|times| arrival(*times, Source::Import)));
 
         let streams = arrivals.streams.iter().filter(|stream| selector.matches(stream.labels.as_ref()));
         let mut matched = streams.clone().map(|stream| stream.times).reduce(|all, times| all.hull(&times));
@@ -303,8 +298,15 @@ impl Changes {
             }));
         }
 
-        let ranges = arrivals.ranges.iter().filter_map(|range| Some(range.intersect(&matched?)));
-        self.arrivals.extend(ranges.map(|times| arrival(times, Source::Push)));
+        let mut live = Backlog::default();
+        for times in arrivals.ranges.iter().filter_map(|range| Some(range.intersect(&matched?))) {
+            live.add(times);
+        }
+        // The ranges are coarse, and can cover an import that is close to live lines.
+        for times in only_imported(streams.clone()).ranges() {
+            live.remove(times);
+        }
+        self.arrivals.extend(live.ranges().map(|times| arrival(times, Source::Push)));
         self.late.extend(streams.filter(|stream| stream.late_at > 0).map(|stream| LateArrival {
             labels: Some(stream.labels.clone()),
             received: stream.late_at,
@@ -312,10 +314,32 @@ impl Changes {
         }));
     }
 
-    fn add_imports(&mut self, arrivals: &Arrivals, received: Timestamp) {
-        let import = |times: &TimeRange| Arrival { times: *times, received, source: Source::Import };
-        self.arrivals.extend(arrivals.history_ranges.iter().map(import));
+    /// Adds the entries of a block's `span` if they may match `selector`, as far as they were received since `cursor`.
+    fn add_flushed(&mut self, span: &ArrivalSpan, selector: &Selector, cursor: Timestamp) {
+        if (span.kind == ArrivalKind::Event) != selector.names_events() {
+            return;
+        }
+        self.arrivals.push(flushed_arrival(span, cursor));
+        if span.kind != ArrivalKind::Import {
+            let received = span.min_received * SECOND;
+            self.late.push(LateArrival { labels: None, received, oldest: span.times.start });
+        }
     }
+}
+
+/// Returns the times at which `streams` have imports and no live entries.
+fn only_imported<'a>(streams: impl Iterator<Item = &'a StreamArrival>) -> Backlog {
+    let mut imported = Backlog::default();
+    let mut live = Backlog::default();
+    for stream in streams {
+        let times = if stream.is_history { &mut imported } else { &mut live };
+        times.add(stream.times);
+    }
+
+    for times in live.ranges() {
+        imported.remove(times);
+    }
+    imported
 }
 
 #[cfg(test)]
@@ -357,5 +381,61 @@ mod tests {
             [Some(true), Some(false), None].map(|b| round(start, 20, b).has_gap(&cursor)),
             [false, false, true]
         );
+    }
+
+    fn selector(text: &str) -> Selector {
+        skald_model::label_text::parse_selector(text).unwrap()
+    }
+
+    fn times(changes: &Changes, source: Source) -> Vec<[Timestamp; 2]> {
+        let arrivals = changes.arrivals.iter().filter(|arrival| arrival.source == source);
+        arrivals.map(|arrival| [arrival.times.start, arrival.times.end]).collect()
+    }
+
+    #[test]
+    fn a_block_tells_imports_and_events_from_live_lines() {
+        let read = |text| {
+            let mut changes = Changes::default();
+            for (kind, timestamp) in
+                [(ArrivalKind::Live, 1), (ArrivalKind::Import, 3), (ArrivalKind::Event, 5)]
+            {
+                changes.add_flushed(&ArrivalSpan::for_entry(kind, timestamp, 9), &selector(text), 0);
+            }
+            changes
+        };
+
+        let lines = read(r#"{app="a"}"#);
+        assert_eq!(
+            (times(&lines, Source::Push), times(&lines, Source::Import)),
+            (vec![[1, 2]], vec![[3, 4]])
+        );
+        assert_eq!(Vec::from_iter(lines.late.iter().map(|late| late.oldest)), [1]);
+        assert_eq!(times(&read(r#"{__event__="run"}"#), Source::Push), [[5, 6]]);
+    }
+
+    #[test]
+    fn an_import_between_live_streams_is_not_live() {
+        let stream = |start, is_history| StreamArrival {
+            labels: Labels::from_pairs([("app", "a")]),
+            substream: Labels::empty(),
+            times: TimeRange::new(start, start + 1),
+            has_step: false,
+            ends_with_step: false,
+            has_alarm: false,
+            is_history,
+            lateness: Duration::ZERO,
+            late_at: 0,
+        };
+        let arrivals = Arrivals {
+            tenant: TenantId::new("t").unwrap(),
+            ranges: vec![TimeRange::new(0, 10)],
+            streams: vec![stream(1, false), stream(3, true), stream(5, true), stream(5, false)],
+            event_ranges: Vec::new(),
+            history_ranges: vec![TimeRange::new(0, 10)],
+        };
+
+        let mut changes = Changes::default();
+        changes.add(&arrivals, &selector(r#"{app="a"}"#), 0);
+        assert_eq!(times(&changes, Source::Push), [[1, 3], [4, 6]]);
     }
 }

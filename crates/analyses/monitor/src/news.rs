@@ -10,8 +10,6 @@ use crate::Backlog;
 
 /// Entries that arrive later than this are doubtful. It covers a day's outage of an agent, or any time zone.
 pub(crate) const MAX_LATENESS: Duration = Duration::from_hours(26);
-/// A block that has received its entries later than this after an import is not from that import.
-const IMPORT_MEMORY: Duration = Duration::from_hours(2);
 
 /// What people hear of an entry that has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,19 +29,17 @@ pub struct Arrival {
     pub times: TimeRange,
     /// The earliest time at which they may have arrived.
     pub received: Timestamp,
-    /// How they were found.
+    /// How they were sent.
     pub source: Source,
 }
 
-/// Where an [`Arrival`] is known from.
+/// How the entries of an [`Arrival`] were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// An ingester remembers an ordinary push.
+    /// In an ordinary push.
     Push,
-    /// An ingester remembers a push whose sender states that it has old logs.
+    /// In a push whose sender states that it has old logs.
     Import,
-    /// The ingesters have forgotten the push. A block does not record what its senders stated.
-    Table,
 }
 
 /// The times that are yet to be read, by their [`Novelty`].
@@ -65,9 +61,6 @@ pub struct Backlogs {
     news: Backlog,
     doubtful: Backlog,
     history: Backlog,
-    /// The times of the recent imports, and when the last one arrived. They are history in the table too.
-    imported: Backlog,
-    imported_at: Timestamp,
 }
 
 impl Novelty {
@@ -90,28 +83,10 @@ impl Backlogs {
     /// Adds each time of `arrival` to the backlog of its novelty.
     pub fn add(&mut self, arrival: Arrival) {
         let Arrival { times, received, source } = arrival;
-        let follows_import = received.since(self.imported_at) <= IMPORT_MEMORY;
-
-        let mut rest = Backlog::default();
-        rest.add(times);
-        if source == Source::Table && follows_import {
-            for imported in self.imported.ranges() {
-                rest.remove(imported);
-            }
-        } else if source == Source::Import {
-            if !follows_import {
-                self.imported = Backlog::default();
-            }
-            self.imported.add(times);
-            self.imported_at = received;
-        }
-
         let horizon = received.minus(MAX_LATENESS);
-        for range in rest.ranges() {
-            for side in [TimeRange::new(Timestamp::MIN, horizon), TimeRange::new(horizon, Timestamp::MAX)] {
-                let part = range.intersect(&side);
-                self.get_mut(Novelty::new(source == Source::Import, part.start, received)).add(part);
-            }
+        for side in [TimeRange::new(Timestamp::MIN, horizon), TimeRange::new(horizon, Timestamp::MAX)] {
+            let part = times.intersect(&side);
+            self.get_mut(Novelty::new(source == Source::Import, part.start, received)).add(part);
         }
     }
 
@@ -166,16 +141,6 @@ mod tests {
             [Novelty::News, Novelty::News, Novelty::News, Novelty::Doubtful, Novelty::Doubtful]
         );
         assert_eq!(Novelty::new(true, NOW, NOW), Novelty::History);
-    }
-
-    #[test]
-    fn an_import_is_history_in_the_table_too() {
-        let times = TimeRange::new(NOW - 9 * DAY, NOW);
-        let mut backlogs = Backlogs::default();
-        backlogs.add(Arrival { times, received: NOW, source: Source::Import });
-        backlogs.add(Arrival { times, received: NOW, source: Source::Table });
-        assert_eq!(Vec::from_iter(backlogs.ranges()), [times]);
-        assert_eq!(backlogs.get(Novelty::History).first(), Some(times));
     }
 
     proptest! {

@@ -8,7 +8,7 @@
 pub struct PushStamp {
     /// The unique ID of the process that received the push, or 0 if the push has no sequence number.
     pub origin: u64,
-    /// The push's sequence number within that process, below 2^63.
+    /// The push's sequence number within that process, below 2^62.
     pub sequence: u64,
     /// The receive time in Unix seconds, according to that process's clock.
     pub second: i64,
@@ -16,12 +16,15 @@ pub struct PushStamp {
     pub partial: bool,
     /// See [`Push::imported`](crate::Push::imported). Only relevant during ingestion, and not encoded.
     pub imported: bool,
-    /// See [`Push::is_history`](crate::Push::is_history). It is not encoded either.
+    /// See [`Push::is_history`](crate::Push::is_history).
     pub is_history: bool,
 }
 
 /// The bit of the encoded sequence number that marks a partial push.
 const PARTIAL_BIT: u64 = 1 << 63;
+/// The bit that marks old logs. A release that does not know it takes the record for another push, and flushes a duplicate at worst.
+const HISTORY_BIT: u64 = 1 << 62;
+const SEQUENCE_BITS: u64 = !(PARTIAL_BIT | HISTORY_BIT);
 
 impl PushStamp {
     /// Length of the encoded form in bytes.
@@ -37,12 +40,15 @@ impl PushStamp {
         (self.origin != 0).then_some(PushId { origin: self.origin, sequence: self.sequence })
     }
 
-    /// Encodes `origin`, `sequence` and `second` as little-endian 64-bit integers. The top bit of `sequence`
-    /// holds `partial`.
+    /// Encodes `origin`, `sequence` and `second` as little-endian 64-bit integers. The top two bits of `sequence`
+    /// hold `partial` and `is_history`.
     pub fn encode(&self) -> [u8; Self::ENCODED_LEN] {
-        let mut sequence = self.sequence & !PARTIAL_BIT;
+        let mut sequence = self.sequence & SEQUENCE_BITS;
         if self.partial {
             sequence |= PARTIAL_BIT;
+        }
+        if self.is_history {
+            sequence |= HISTORY_BIT;
         }
 
         let mut out = [0; Self::ENCODED_LEN];
@@ -58,11 +64,11 @@ impl PushStamp {
         let sequence = u64::from_le_bytes(words[1]);
         Self {
             origin: u64::from_le_bytes(words[0]),
-            sequence: sequence & !PARTIAL_BIT,
+            sequence: sequence & SEQUENCE_BITS,
             second: i64::from_le_bytes(words[2]),
             partial: sequence & PARTIAL_BIT != 0,
             imported: false,
-            is_history: false,
+            is_history: sequence & HISTORY_BIT != 0,
         }
     }
 }
@@ -82,15 +88,9 @@ mod tests {
 
     #[test]
     fn round_trips() {
-        for partial in [false, true] {
-            let stamp = PushStamp {
-                origin: u64::MAX,
-                sequence: 7,
-                second: -3,
-                partial,
-                imported: false,
-                is_history: false,
-            };
+        for (partial, is_history) in [(false, false), (false, true), (true, false), (true, true)] {
+            let stamp =
+                PushStamp { origin: u64::MAX, sequence: 7, second: -3, partial, imported: false, is_history };
             assert_eq!(PushStamp::decode(&stamp.encode()), stamp);
         }
         let stamp = PushStamp { origin: u64::MAX, sequence: 7, ..PushStamp::default() };

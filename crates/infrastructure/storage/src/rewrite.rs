@@ -30,7 +30,7 @@ pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
 use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, FieldOptions, PushList};
 use crate::table::{
-    BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
+    ArrivalSpan, BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
 };
 pub use export::ExportOptions;
 pub(crate) use removal::Union;
@@ -238,7 +238,7 @@ pub async fn rewrite_into(
     Ok(rewrite.output)
 }
 
-/// Returns the origin that all output blocks of rewrite `id` share.
+/// Returns the origin that all output blocks of rewrite `id` share. Each of them keeps only its part of the arrivals.
 fn output_origin(
     sorted_runs: &[Vec<Arc<BlockEntry>>],
     delete_generation: u64,
@@ -257,6 +257,7 @@ fn output_origin(
         pushes: None,
         delete_generation: delete_generation.max(inherited),
         sorted_run: options.sorted_run_position.map_or(id, |position| position.sorted_run),
+        arrivals: sorted_runs.iter().flatten().flat_map(|block| block.arrivals()).collect(),
     }
 }
 
@@ -440,11 +441,14 @@ impl<'a> Rewrite<'a> {
             Some(position) => position.part,
             None => self.output.blocks.len() as u32,
         };
+        let times = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
+        let arrivals =
+            ArrivalSpan::reduce(self.origin.arrivals.iter().filter_map(|span| span.within(times)).collect());
         self.output.blocks.push(NewBlock {
             path,
             date: self.date,
             summary: block.summary,
-            origin: BlockOrigin { part, pushes: block.pushes, ..self.origin.clone() },
+            origin: BlockOrigin { part, pushes: block.pushes, arrivals, ..self.origin.clone() },
             stream_ids: Some(block.stream_ids),
         });
     }

@@ -25,6 +25,7 @@
 //! [Delta log]: https://github.com/delta-io/delta/blob/master/PROTOCOL.md
 
 mod action;
+mod arrivals;
 mod catalog;
 pub mod check;
 mod checkpoint;
@@ -50,6 +51,7 @@ mod upload;
 mod verify;
 mod view;
 
+pub use arrivals::{ArrivalKind, ArrivalSpan};
 pub use catalog::Catalog;
 pub use commit::{
     AppendCommit, CommitReceipt, DeletesAppliedCommit, FlushCommit, IngestCommit, RewriteCommit,

@@ -310,6 +310,7 @@ fn encode_blocks(
             pushes,
             delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
             sorted_run: 0,
+            arrivals: memtable.arrivals(&streams),
         };
         let ids = streams.iter().map(|day| memtable.streams()[day.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());

@@ -36,9 +36,10 @@ use skald_model::time::{DAY, epoch_day};
 use skald_model::volume::metadata_text_bytes;
 use skald_model::{
     Batch, BatchStream, Digest, EntryHash, EntryRef, Labels, LabelsRef, PushId, PushStamp, StreamId,
-    TimeRange, Timestamp,
+    TimeRange, Timestamp, events,
 };
 use skald_runtime::memory::Reservation;
+use skald_storage::table::{ArrivalKind, ArrivalSpan};
 
 use crate::wal::Lsn;
 pub use rows::Row;
@@ -278,6 +279,12 @@ impl Batches {
     /// Returns the Unix second at which `row`'s entry was last received; see [`Self::latest_batch`].
     pub fn received_second(&self, row: &Row, read_lsn: Lsn) -> i64 {
         self.get(self.latest_batch(row, read_lsn)).stamp.second
+    }
+
+    /// Returns the stamp of the push with which `row`'s entry has arrived. An entry that was also pushed as a live one is no import.
+    fn arrival_stamp(&self, row: &Row) -> &PushStamp {
+        let first = &self.get(row.batch).stamp;
+        if first.is_history { &self.get(self.latest_batch(row, Lsn::MAX)).stamp } else { first }
     }
 
     /// Records that `batch` contains a duplicate of `row`'s entry. Returns `true` if this advances the
@@ -638,6 +645,26 @@ impl Memtable {
     /// Returns the earliest and latest receive time, in Unix seconds.
     pub fn received_range(&self) -> Option<Bounds<i64>> {
         self.received_range
+    }
+
+    /// Returns what a block with the rows of `streams` records about their arrival.
+    pub(crate) fn arrivals(&self, streams: &[DayRows]) -> Vec<ArrivalSpan> {
+        let entries = streams.iter().flat_map(|day| {
+            let stream = &self.streams[day.stream];
+            let has_events = stream.labels.get(events::LABEL).is_some();
+            stream.rows[day.rows.clone()].iter().map(move |row| {
+                let stamp = self.batches.arrival_stamp(row);
+                let kind = if has_events {
+                    ArrivalKind::Event
+                } else if stamp.is_history {
+                    ArrivalKind::Import
+                } else {
+                    ArrivalKind::Live
+                };
+                ArrivalSpan::for_entry(kind, row.timestamp, stamp.second)
+            })
+        });
+        ArrivalSpan::summarize(entries)
     }
 
     /// Returns the bytes reserved from the memory budget.

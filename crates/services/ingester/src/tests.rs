@@ -301,6 +301,27 @@ fn entry(app: &str, time: i64, line: &str) -> Entry {
     (app.to_owned(), time, line.to_owned(), String::new())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_stays_history_after_a_crash() {
+    let (dir, table) = storage();
+    let node = Node::start(config(dir.path()), &table).await;
+    let push = IngesterPush {
+        tenant: tenant("t"),
+        stamp: PushStamp { is_history: true, ..PushStamp::unnumbered(START / SECOND) },
+        batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "old", "")])])).into(),
+        write_through: false,
+        write_quorum: WriteQuorum::ONE,
+        assumed_zone: String::new(),
+    };
+    node.ingester.push(push).await.unwrap().into_result().unwrap();
+    node.crash().await;
+
+    let node = Node::start(config(dir.path()), &table).await;
+    let arrivals = node.ingester.arrivals(Duration::from_hours(1)).await.unwrap().tenants.remove(0);
+    assert_eq!((arrivals.ranges.len(), arrivals.history_ranges.len()), (0, 1));
+    assert!(arrivals.streams[0].is_history);
+}
+
 /// Replay must not resurrect entries that an expired delete request may have deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn quarantines_records_older_than_expired_deletes() {

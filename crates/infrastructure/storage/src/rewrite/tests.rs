@@ -14,7 +14,7 @@ use super::*;
 use crate::block::tests::fixtures::{assert_sections_match_rows, field_options};
 use crate::block::{BlockWriter, PushList, scan_all};
 use crate::store::retry::{RetryPolicy, RetryStore};
-use crate::table::{CatalogConfig, DeletesAppliedCommit, FlushCommit, RewriteCommit};
+use crate::table::{ArrivalKind, CatalogConfig, DeletesAppliedCommit, FlushCommit, RewriteCommit};
 
 const DATE: i32 = 20_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -42,6 +42,15 @@ impl Fixture {
     /// Flushes a block with one row per `(app, offset within the day)`. `sequence` also serves as the block's
     /// delete generation, and its entries are received between `sequence` and `sequence + 1`.
     async fn flush(&self, sequence: i64, rows: &[(&str, Timestamp)]) {
+        self.flush_with_arrivals(sequence, rows, Vec::new()).await;
+    }
+
+    async fn flush_with_arrivals(
+        &self,
+        sequence: i64,
+        rows: &[(&str, Timestamp)],
+        arrivals: Vec<ArrivalSpan>,
+    ) {
         let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
         let streams: BTreeSet<&str> = rows.iter().map(|r| r.0).collect();
         for app in &streams {
@@ -62,6 +71,7 @@ impl Fixture {
             max_received: sequence + 1,
             writer: "i".into(),
             delete_generation: sequence as u64,
+            arrivals,
             ..BlockOrigin::default()
         };
         let block = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
@@ -153,6 +163,21 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     assert!(
         committed.table.load_all().await.unwrap().blocks.iter().all(|b| epoch_day(b.summary.min_ts) == DATE)
     );
+}
+
+#[tokio::test]
+async fn each_output_block_keeps_the_arrivals_of_its_own_entries() {
+    let span =
+        |kind, offset, received| ArrivalSpan::for_entry(kind, i64::from(DATE) * DAY + offset, received);
+    let live = [span(ArrivalKind::Live, HOUR, 1), span(ArrivalKind::Live, 3 * HOUR, 1)];
+    let imports = [span(ArrivalKind::Import, 2 * HOUR, 2), span(ArrivalKind::Import, 5 * HOUR, 2)];
+    let fixture = fixture();
+    fixture.flush_with_arrivals(1, &[("a", HOUR), ("a", 3 * HOUR)], live.into()).await;
+    fixture.flush_with_arrivals(2, &[("b", 2 * HOUR), ("b", 5 * HOUR)], imports.into()).await;
+
+    let written = fixture.rewrite(&fixture.sorted_runs().await, &keep_all(), &options()).await;
+    let arrivals = Vec::from_iter(written.blocks.into_iter().map(|block| block.origin.arrivals));
+    assert_eq!(arrivals, [vec![live[0], live[1], imports[0]], vec![imports[1]]]);
 }
 
 /// Drops one app's stream. In others, keeps only lines that start with `b` and have an even timestamp.

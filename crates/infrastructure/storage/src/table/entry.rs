@@ -2,9 +2,11 @@
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
+use skald_model::TimeRange;
 use skald_model::time::epoch_day;
 
 use super::action::{Add, Properties, Remove};
+use super::arrivals::{ArrivalKind, ArrivalSpan};
 use super::error::LogError;
 use super::paths::{format_date, parse_date};
 use crate::block::{BlockSummary, Section, is_zero};
@@ -46,6 +48,9 @@ pub struct BlockOrigin {
     /// Within a time slice, the blocks of one rewrite are in stream order when sorted by `part`.
     #[serde(rename = "run", default, skip_serializing_if = "is_zero")]
     pub sorted_run: u64,
+    /// Which entries were received when. Empty if that is unknown; see [`BlockEntry::arrivals`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub arrivals: Vec<ArrivalSpan>,
 }
 
 impl BlockOrigin {
@@ -148,6 +153,17 @@ impl BlockEntry {
         self.summary.min_ts <= other.summary.max_ts && other.summary.min_ts <= self.summary.max_ts
     }
 
+    /// Returns which of its entries were received when. If the block does not record that, any of them may be live, or an event.
+    pub fn arrivals(&self) -> Vec<ArrivalSpan> {
+        let BlockOrigin { min_received, max_received, .. } = self.origin;
+        let times = TimeRange::inclusive(self.summary.min_ts, self.summary.max_ts);
+        if self.origin.arrivals.is_empty() {
+            let kinds = [ArrivalKind::Live, ArrivalKind::Event];
+            return kinds.map(|kind| ArrivalSpan { kind, times, min_received, max_received }).into();
+        }
+        self.origin.arrivals.iter().filter_map(|span| span.within(times)).collect()
+    }
+
     /// Decodes an entry from its `add` action.
     pub(super) fn from_add(add: &Add) -> Result<Self, LogError> {
         let path = decode_path(&add.path)?;
@@ -184,6 +200,7 @@ impl BlockEntry {
             + ARC_OVERHEAD_BYTES
             + string_heap_bytes(&self.path)
             + string_heap_bytes(&self.origin.writer)
+            + self.origin.arrivals.capacity() * size_of::<ArrivalSpan>()
             + self.summary.sections.heap_bytes()
             + self.summary.label_values.heap_bytes()
     }
@@ -341,6 +358,16 @@ mod tests {
     }
 
     #[test]
+    fn a_block_of_an_earlier_release_counts_as_live() {
+        let NewBlock { path, date, summary, .. } = block(5, 6);
+        let origin = serde_json::from_str(r#"{"level":0,"received_min":7,"received_max":8}"#).unwrap();
+        let arrivals = BlockEntry { path, date, summary, origin }.arrivals();
+
+        let span = |kind| ArrivalSpan { kind, times: TimeRange::new(5, 7), min_received: 7, max_received: 8 };
+        assert_eq!(arrivals, [span(ArrivalKind::Live), span(ArrivalKind::Event)]);
+    }
+
+    #[test]
     fn rejects_invalid_blocks() {
         block(5, 6).validate().unwrap();
         let mut spanning = block(5, DAY + 1);
@@ -396,6 +423,7 @@ mod tests {
             pushes: Some(Section { offset: 1, length: 2, crc: 3 }),
             delete_generation: 7,
             sorted_run: u64::MAX,
+            arrivals: vec![ArrivalSpan::for_entry(ArrivalKind::Import, i64::MIN, -1)],
         };
         let tag = BlockTag { summary, origin };
         let json = serde_json::to_string(&tag).unwrap();

@@ -255,3 +255,20 @@ proptest! {
         check_against_naive(&pushes)?;
     }
 }
+
+#[test]
+fn an_entry_is_an_import_only_if_no_live_push_had_it() {
+    let import = |entries: &[TestEntry<'_>], lsn, second| {
+        let mut buffered = buffered(batch(&tenant("t"), &[("a", entries)]), lsn, second);
+        buffered.stamp.is_history = true;
+        buffered
+    };
+    let mut memtable = Memtable::new(false);
+    push_at(&mut memtable, 1, 7, &[("a", &[(1, "live first", "")])]);
+    memtable.insert(import(&[(1, "live first", ""), (2, "imported", ""), (3, "live later", "")], 2, 8));
+    push_at(&mut memtable, 3, 9, &[("a", &[(3, "live later", "")])]);
+
+    let expected = [(ArrivalKind::Live, 1, 7), (ArrivalKind::Live, 3, 9), (ArrivalKind::Import, 2, 8)];
+    let expected = expected.map(|(kind, timestamp, second)| ArrivalSpan::for_entry(kind, timestamp, second));
+    assert_eq!(memtable.arrivals(&memtable.rows_by_day()[&0]), expected);
+}

@@ -184,7 +184,7 @@ mod tests {
         #[test]
         fn payloads_round_trip_and_tolerate_truncation(n in any::<[u64; 2]>(), second in any::<i64>(), truncated_len in 0usize..40) {
             let tenant = TenantId::new("team-a").unwrap();
-            let stamp = PushStamp { origin: n[0], sequence: n[1] >> 1, second, partial: n[1] & 1 == 1, imported: false, is_history: false };
+            let stamp = PushStamp { origin: n[0], sequence: n[1] >> 2, second, partial: n[1] & 1 != 0, imported: false, is_history: n[1] & 2 != 0 };
             let mut bytes = encode_prefix(&tenant, &stamp);
             bytes.extend_from_slice(b"batch");
             let bytes = Bytes::from(bytes);
