@@ -17,12 +17,17 @@
 //! assert!(error.to_string().contains("unknown variant `broken`"));
 //! ```
 
+mod strings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
+use skald_model::{Labels, events};
+
+pub use strings::{ReportString, strings};
 
 /// The name of the label that marks a stream of reports.
 pub const LABEL: &str = "stream";
@@ -38,6 +43,8 @@ pub const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 pub const REPETITION_TEXT: &str = r#""level":"debug""#;
 /// The maximum size of a report. It keeps the event of a run small.
 pub const MAX_BYTES: usize = 16 << 10;
+/// Stands for an `id` of which a mask has left nothing.
+const ERASED_ID: &str = "-";
 
 /// The state of one attempt of a run, or of one of its parts. Only `id` and `state` are required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -156,10 +163,9 @@ impl StateReport {
         }
 
         let report: Self = serde_json::from_slice(line)?;
-        let is_web_page = |link: &String| link.starts_with("https://") || link.starts_with("http://");
         if report.id.is_empty() {
             Err(serde_json::Error::custom("its `id` is empty"))
-        } else if !report.links.values().all(is_web_page) {
+        } else if !report.links.values().all(|link| is_web_page(link)) {
             Err(serde_json::Error::custom("one of its `links` is not HTTP or HTTPS"))
         } else {
             Ok(report)
@@ -185,8 +191,18 @@ impl StateReport {
         Some(Self { state, reason: reason.to_owned(), platform: "Slurm".to_owned(), ..self })
     }
 
-    /// Returns the report as a JSON object.
+    /// Returns the report as a JSON object of at most [`MAX_BYTES`]. If it is larger, its longest fields lose their ends.
     pub fn to_line(&self, occasion: Occasion) -> String {
+        let mut line = self.to_whole_line(occasion);
+        let mut max_field_bytes = MAX_BYTES;
+        while line.len() > MAX_BYTES {
+            max_field_bytes /= 2;
+            line = self.clone().shortened(max_field_bytes).to_whole_line(occasion);
+        }
+        line
+    }
+
+    fn to_whole_line(&self, occasion: Occasion) -> String {
         #[derive(Serialize)]
         struct Line<'a> {
             level: &'a str,
@@ -196,6 +212,38 @@ impl StateReport {
 
         let level = if occasion == Occasion::Change { "info" } else { "debug" };
         serde_json::to_string(&Line { level, report: self }).expect("strings and numbers are serializable")
+    }
+
+    fn shortened(mut self, max_field_bytes: usize) -> Self {
+        for text in [
+            &mut self.id,
+            &mut self.platform,
+            &mut self.reason,
+            &mut self.message,
+            &mut self.part,
+            &mut self.command_id,
+            &mut self.name,
+            &mut self.schedule,
+            &mut self.owner,
+            &mut self.account,
+        ] {
+            text.truncate(text.floor_char_boundary(max_field_bytes));
+        }
+        for list in [&mut self.nodes, &mut self.down_nodes] {
+            *list = cut_host_list(list, max_field_bytes);
+        }
+
+        let mut sidecar_bytes = 0;
+        self.sidecars.retain(|name| {
+            sidecar_bytes += name.len() + 1;
+            sidecar_bytes <= max_field_bytes
+        });
+        let mut link_bytes = 0;
+        self.links.retain(|tool, link| {
+            link_bytes += tool.len() + link.len();
+            link_bytes <= max_field_bytes
+        });
+        self
     }
 }
 
@@ -210,6 +258,36 @@ impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
+}
+
+/// Returns `true` if each line of the stream with `labels` must be a report.
+pub fn is_report_stream(labels: &Labels) -> bool {
+    // The events of a run that has only reports inherit their label.
+    labels.get(LABEL) == Some(LABEL_VALUE) && labels.get(events::LABEL).is_none()
+}
+
+/// Makes a report valid again whose [`strings`] were masked. A mask can make it too large, erase its `id`, or break a link.
+pub fn repair(masked: Vec<u8>) -> Vec<u8> {
+    if StateReport::parse(&masked).is_ok() {
+        return masked;
+    }
+    let Ok(mut report) = serde_json::from_slice::<StateReport>(&masked) else { return masked };
+
+    if report.id.is_empty() {
+        ERASED_ID.clone_into(&mut report.id);
+    }
+    report.links.retain(|_, link| is_web_page(link));
+    let is_repetition = memchr::memmem::find(&masked, REPETITION_TEXT.as_bytes()).is_some();
+    report.to_line(if is_repetition { Occasion::Repetition } else { Occasion::Change }).into_bytes()
+}
+
+/// Cuts a host list of more than `max_bytes` at a comma, so that it stays valid.
+pub fn cut_host_list(list: &str, max_bytes: usize) -> String {
+    if list.len() <= max_bytes {
+        return list.to_owned();
+    }
+    let (kept, _) = list[..list.floor_char_boundary(max_bytes)].rsplit_once(',').unwrap_or_default();
+    if kept.rfind('[') > kept.rfind(']') { format!("{kept}]") } else { kept.to_owned() }
 }
 
 /// Returns the number of GPUs in one of Slurm's lists of trackable resources, such as `cpu=8,gres/gpu=4` or `gres:gpu:a100:4`.
@@ -235,6 +313,10 @@ pub fn count_gpus(resources: &str) -> u32 {
     total.unwrap_or(by_type)
 }
 
+fn is_web_page(link: &str) -> bool {
+    link.starts_with("https://") || link.starts_with("http://")
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -256,5 +338,48 @@ mod tests {
         ] {
             assert_eq!(count_gpus(resources), gpus, "{resources}");
         }
+    }
+
+    #[test]
+    fn a_long_message_loses_only_its_end() {
+        let report =
+            StateReport { id: "7".into(), message: "ü".repeat(MAX_BYTES), ..StateReport::default() };
+        let read = StateReport::parse(report.to_line(Occasion::Change).as_bytes()).unwrap();
+        assert_eq!(read, StateReport { message: "ü".repeat(MAX_BYTES / 4), ..report });
+    }
+
+    #[test]
+    fn a_line_is_valid_however_large_the_fields_are() {
+        let text = || "\u{1}".repeat(MAX_BYTES);
+        let names = || (0..MAX_BYTES).map(|number| number.to_string());
+        let report = StateReport {
+            id: text(),
+            state: State::Failed,
+            platform: text(),
+            reason: text(),
+            message: text(),
+            part: text(),
+            command_id: text(),
+            name: text(),
+            schedule: text(),
+            owner: text(),
+            account: text(),
+            nodes: format!("gpu[{}]", Vec::from_iter(names()).join(",")),
+            down_nodes: text(),
+            sidecars: names().collect(),
+            links: names().map(|name| (name, "https://ray".to_owned())).collect(),
+            ..StateReport::default()
+        };
+
+        let read = StateReport::parse(report.to_line(Occasion::Change).as_bytes()).unwrap();
+        assert_eq!(read.state, State::Failed);
+        assert!(read.nodes.starts_with("gpu[0,1,") && read.nodes.ends_with(']'), "{}", read.nodes);
+    }
+
+    #[test]
+    fn repairs_what_a_mask_has_broken() {
+        let masked = br#"{"level":"debug","id":"","state":"running","links":{"a":"x","b":"http://b"}}"#;
+        let repaired = br#"{"level":"debug","id":"-","state":"running","links":{"b":"http://b"}}"#;
+        assert_eq!(repair(masked.to_vec()), repaired);
     }
 }

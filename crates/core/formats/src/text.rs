@@ -12,6 +12,7 @@ use skald_model::{EntryRef, Error, Labels, Limits, Push, PushLabels, PushStream,
 use crate::arrival::ArrivalClock;
 use crate::budget::{DecodeBudget, DecodeError};
 use crate::lines::{ranges, split};
+use crate::state_report::is_report_stream;
 use crate::utf8::{self, MAX_CHAR_BYTES, strip_bom};
 use crate::utf16;
 
@@ -35,7 +36,7 @@ impl Decoder {
     pub fn decode(&self, body: Bytes, mut budget: DecodeBudget) -> Result<Push, DecodeError> {
         let body = repair(body, &mut budget)?;
         let body = body.slice_ref(strip_bom(&body));
-        let max_bytes = max_piece_bytes(&self.limits);
+        let max_bytes = max_piece_bytes(&self.labels, &self.limits);
         let count = pieces(&body, max_bytes).count();
         budget.try_reserve(count * size_of::<EntryRef>())?;
 
@@ -101,9 +102,9 @@ pub(crate) fn repair(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, De
     Ok(utf8::repair(&body).into_owned().into())
 }
 
-/// Returns the size above which a line is split. Lines stay whole if the tenant prefers truncation.
-fn max_piece_bytes(limits: &Limits) -> usize {
-    if limits.max_line_size == 0 || limits.max_line_size_truncate {
+/// Returns the size above which a line is split. Lines stay whole if the tenant prefers truncation, and so do state reports.
+fn max_piece_bytes(labels: &Labels, limits: &Limits) -> usize {
+    if limits.max_line_size == 0 || limits.max_line_size_truncate || is_report_stream(labels) {
         return usize::MAX;
     }
     // A piece must have space for any UTF-8 character.
@@ -164,6 +165,13 @@ mod tests {
         assert_eq!(split, ["0 aaaa", "1 aaaa", "2 aaa", "3 ü", "4 b"]);
         let limits = Limits { max_line_size_truncate: true, ..limits };
         assert_eq!(decode(b"aaaaa", &decoder(limits)), ["0 aaaaa"]);
+    }
+
+    #[test]
+    fn does_not_split_a_state_report() {
+        let labels = Labels::from_pairs([("stream", "run_state")]);
+        let decoder = Decoder { labels, ..decoder(Limits { max_line_size: 4, ..Limits::default() }) };
+        assert_eq!(decode(b"aaaaa", &decoder), ["0 aaaaa"]);
     }
 
     #[test]

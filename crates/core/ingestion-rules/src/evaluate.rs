@@ -129,12 +129,14 @@ impl<'a> Evaluator<'a> {
 
     #[inline]
     pub(crate) fn evaluate_entry(&mut self, entry: &Entry<'_>) -> Outcome {
+        if self.has_reports {
+            return self.evaluate_report(entry);
+        }
+
         let mut findings = Findings::default();
         for position in 0..self.selected.len() {
             let index = self.selected[position];
             let bytes = match &self.rules[index].effect {
-                // The status of a run rests on its reports.
-                Effect::Discard { .. } if self.has_reports => 0,
                 Effect::Discard { rate, seed } => {
                     if !is_sampled(entry, *rate, *seed) && self.passes_filters(index, entry) == Some(true) {
                         self.count(index, entry.line.len());
@@ -152,13 +154,49 @@ impl<'a> Evaluator<'a> {
             }
         }
 
-        if self.has_reports {
-            findings.line = reports::confine_to_strings(&findings.line, entry.line);
-        }
-        if findings.line.is_empty() && findings.metadata.is_empty() {
-            return Outcome::Keep;
-        }
         findings.mask(entry)
+    }
+
+    /// The status of a run rests on its reports, so they are never discarded, and stay valid. A mask sees the whole line, and
+    /// then each string as if it were a line, because an escape can hide a match.
+    #[cold]
+    fn evaluate_report(&mut self, entry: &Entry<'_>) -> Outcome {
+        let mut findings = Findings::default();
+        for position in 0..self.selected.len() {
+            let index = self.selected[position];
+            let whole = self.find_masked(index, entry);
+            let spans = reports::spans_in_strings(entry.line, whole.line, |text| {
+                let line_anchors = &AnchorMap::new(text);
+                let string =
+                    Entry { line: text, metadata: LabelsRef::EMPTY, line_anchors, line_offset: 0, ..*entry };
+                self.find_masked(index, &string).line
+            });
+
+            let in_metadata = whole.metadata.iter().map(|found| &found.span);
+            let bytes = spans.iter().chain(in_metadata).map(Range::len).sum();
+            if bytes > 0 {
+                self.count(index, bytes);
+            }
+            findings.line.extend(spans);
+            findings.metadata.extend(whole.metadata);
+        }
+
+        match findings.mask(entry) {
+            Outcome::Mask { line, metadata } => Outcome::Mask { line: state_report::repair(line), metadata },
+            outcome => outcome,
+        }
+    }
+
+    /// Returns what the rule `index` masks in `entry`, whatever entries came before it.
+    fn find_masked(&mut self, index: usize, entry: &Entry<'_>) -> Findings {
+        let mut findings = Findings::default();
+        match &self.rules[index].effect {
+            Effect::Discard { .. } => 0,
+            Effect::MaskRegex(_) if self.passes_filters(index, entry) == Some(false) => 0,
+            Effect::MaskRegex(regex) => findings.add_matches(regex, entry),
+            Effect::MaskCredentials => findings.add_credentials(entry, &mut LineSearch::default()),
+        };
+        findings
     }
 
     /// Returns `None` if the entry exceeds the bounds of a pipeline.
@@ -233,7 +271,12 @@ impl Findings {
         bytes
     }
 
+    #[inline]
     fn mask(mut self, entry: &Entry<'_>) -> Outcome {
+        if self.line.is_empty() && self.metadata.is_empty() {
+            return Outcome::Keep;
+        }
+
         self.metadata.sort_by_key(|found| found.pair);
         let mut found = self.metadata.into_iter().peekable();
 

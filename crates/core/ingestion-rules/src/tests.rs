@@ -1,4 +1,5 @@
 use serde_json::{Value, json};
+use skald_formats::state_report::{State, StateReport};
 use skald_model::batch::Entries;
 use skald_model::{Batch, BatchStream, EntryRef, Labels, StreamId};
 
@@ -156,12 +157,38 @@ fn reports_stay_valid_although_every_string_is_masked() {
 
     // The markers enclose what must be masked.
     let line = r#"{"level": "debug", "id": "«4711»", "state": "running", "gpus": 8, "part": "a «1»", "reason": "«2»",
-        "nodes": "gpu«3»", "down_nodes": "gpu«4»", "platform": "p«5»", "name": "fit-«77»", "owner": "«a\u0001»",
+        "nodes": "gpu«3»", "down_nodes": "gpu«4»", "platform": "p«5»", "name": "fit-«77»", "owner": "a«\u0001»",
         "message": "no \"key\" in shard «3»", "links": {"id«7»": "https://ray/«5»"}, "note«2»": ["«6»"]}"#;
     let masked = Vec::from_iter(line.split(['«', '»']).step_by(2)).join(MASK).into_bytes();
-    assert!(skald_formats::state_report::StateReport::parse(&masked).is_ok());
+    assert!(StateReport::parse(&masked).is_ok());
     assert_eq!(
         evaluator.evaluate(0, line.replace(['«', '»'], "").as_bytes(), skald_model::LabelsRef::EMPTY),
         Outcome::Mask { line: masked, metadata: Vec::new() }
     );
+}
+
+/// Returns the report with `message`, as it is stored under a rule that masks `regex`.
+fn masked_report(regex: &str, message: &str) -> StateReport {
+    let rules = json!([{"name": "mask", "query": r#"{job="slurm"}"#, "action": "mask", "regex": regex}]);
+    let rules = rule_set(&rules).unwrap();
+    let mut evaluator = Evaluator::new(&rules);
+    evaluator.start_stream(&Labels::from_pairs([("job", "slurm"), ("stream", "run_state")]));
+
+    let line = json!({"id": "a", "state": "failed", "message": message}).to_string();
+    let outcome = evaluator.evaluate(0, line.as_bytes(), skald_model::LabelsRef::EMPTY);
+    let Outcome::Mask { line, .. } = outcome else { panic!("{outcome:?}") };
+    StateReport::parse(&line).unwrap()
+}
+
+#[test]
+fn an_escape_hides_nothing_of_a_report_from_a_mask() {
+    assert_eq!(masked_report(r#"pin="\d+""#, r#"with pin="12"."#).message, "with <masked>.");
+    assert_eq!(masked_report(r"\bpin\d+", "with\npin12").message, "with\n<masked>");
+}
+
+#[test]
+fn a_report_stays_valid_if_masks_make_it_too_large() {
+    let report = masked_report(r"\d", &"1 ".repeat(8000));
+    assert_eq!(report.state, State::Failed);
+    assert!(report.message.starts_with("<masked> <masked> ") && !report.message.contains('1'));
 }

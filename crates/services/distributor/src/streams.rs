@@ -187,9 +187,7 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
             .as_ref()
             .and_then(|detector| detector.detect_in_labels(labels.as_ref())),
         policy,
-        // The events of a run that has only reports inherit their label.
-        has_reports: labels.get(state_report::LABEL) == Some(state_report::LABEL_VALUE)
-            && labels.get(events::LABEL).is_none(),
+        has_reports: state_report::is_report_stream(&labels),
         labels,
     })
 }

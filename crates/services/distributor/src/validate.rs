@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_formats::detected_level::add_detected_levels;
-use skald_formats::state_report::StateReport;
+use skald_formats::state_report::{StateReport, is_report_stream};
 use skald_ingestion_rules::Applied;
 use skald_model::batch::Entries;
 use skald_model::limits::{PushDecoding, RuleAction};
@@ -141,7 +141,7 @@ impl<'a> Validator<'a> {
             }
 
             let mut entry = self.refs[index];
-            match check_entry(&mut entry, &self.entries, &self.window, self.limits) {
+            match check_entry(&mut entry, &stream, &self.entries, &self.window, self.limits) {
                 Ok(()) => {
                     self.refs[self.kept] = entry;
                     self.kept += 1;
@@ -194,7 +194,7 @@ impl<'a> Validator<'a> {
         let discarding =
             rules.rules().iter().zip(&applied.counts).filter(|(rule, _)| rule.action != RuleAction::Mask);
         let dropped_bytes: u64 = discarding.map(|(_, count)| count.bytes).sum();
-        let truncated = truncate_lines(&mut batch.entries, self.limits);
+        let truncated = truncate_lines(&mut batch, self.limits);
 
         Ok(ValidatedPush {
             batch,
@@ -242,8 +242,8 @@ struct TruncatedLines {
     removed_bytes: u64,
 }
 
-/// Cuts oversized lines, if the tenant prefers that. A line that gets an identifier is copied to the end of the body.
-fn truncate_lines(entries: &mut Entries, limits: &Limits) -> TruncatedLines {
+/// Cuts oversized lines other than state reports, if the tenant prefers that. A line that gets an identifier is copied to the end of the body.
+fn truncate_lines(batch: &mut Batch, limits: &Limits) -> TruncatedLines {
     let mut truncated = TruncatedLines::default();
     if !limits.max_line_size_truncate || limits.max_line_size == 0 {
         return truncated;
@@ -251,7 +251,14 @@ fn truncate_lines(entries: &mut Entries, limits: &Limits) -> TruncatedLines {
 
     let identifier = limits.max_line_size_truncate_identifier.as_bytes();
     let mut copies = Vec::new();
-    for entry in entries.refs.iter_mut().filter(|entry| entry.line_len as usize > limits.max_line_size) {
+    let Batch { streams, entries } = batch;
+    let logs = streams.iter().filter(|stream| !is_report_stream(&stream.labels));
+    for index in logs.flat_map(|stream| stream.entries.clone()) {
+        let entry = &mut entries.refs[index as usize];
+        if entry.line_len as usize <= limits.max_line_size {
+            continue;
+        }
+
         let line = &entries.body[entry.line_start as usize..][..entry.line_len as usize];
         let kept = &line[..floor_char_boundary(line, limits.max_line_size.saturating_sub(identifier.len()))];
         truncated.lines += 1;
@@ -292,9 +299,10 @@ pub(crate) fn entry_bytes(entry: &EntryRef) -> u64 {
     u64::from(entry.line_len) + u64::from(entry.metadata_len)
 }
 
-/// Checks an entry against the limits. An oversized line passes if it is to be truncated.
+/// Checks an entry against the limits. An oversized line passes if it is to be truncated. A state report has its own size limit.
 fn check_entry(
     entry: &mut EntryRef,
+    stream: &Stream,
     entries: &Entries,
     window: &TimeWindow,
     limits: &Limits,
@@ -307,7 +315,7 @@ fn check_entry(
     }
 
     let too_long = limits.max_line_size > 0 && entry.line_len as usize > limits.max_line_size;
-    if too_long && !limits.max_line_size_truncate {
+    if too_long && !limits.max_line_size_truncate && !stream.has_reports {
         return Err(DiscardReason::LineTooLong);
     }
 
@@ -477,6 +485,18 @@ mod tests {
         let (lines, error) = lines_and_error(p, Limits::default());
         assert_eq!(lines, [format!("a {valid}"), "b x".to_owned()]);
         assert!(error.unwrap().contains("is not a valid state report: unknown variant `broken`"));
+    }
+
+    #[test]
+    fn stores_a_state_report_whole_whatever_the_line_limit() {
+        let report = r#"{"id":"7","state":"failed"}"#;
+        for max_line_size_truncate in [false, true] {
+            let mut p = push(&[("a", &[(0, report)])]);
+            p.streams[0].labels = PushLabels::Text(r#"{app="a", stream="run_state"}"#.into());
+
+            let limits = Limits { max_line_size: 4, max_line_size_truncate, ..Limits::default() };
+            assert_eq!(lines_and_error(p, limits), (vec![format!("a {report}")], None));
+        }
     }
 
     #[test]
