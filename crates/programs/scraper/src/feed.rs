@@ -100,8 +100,6 @@ pub struct Feed {
     /// The time until which a rate limit throttles the source.
     throttled_until: Timestamp,
     last_label_set_id: u32,
-    /// The number of entries that have left the pipeline.
-    pub(crate) emitted_entries: u64,
 }
 
 impl Feed {
@@ -127,7 +125,6 @@ impl Feed {
             ready: VecDeque::new(),
             buffers: Buffers::default(),
             throttled_until: 0,
-            emitted_entries: 0,
             last_label_set_id: 0,
         }
     }
@@ -254,7 +251,7 @@ impl Feed {
         now: Timestamp,
         run: impl FnOnce(&mut Pipeline, &mut Context<'_>, &mut dyn FnMut(&Entry<'_>, &mut Context<'_>)),
     ) {
-        let Self { pipeline, batch, files, untracked_timestamps, emitted_entries, .. } = self;
+        let Self { pipeline, batch, files, untracked_timestamps, .. } = self;
         let mut ctx = Context::new(now, self.clock.elapsed_nanos, &self.metrics.lines);
         run(pipeline, &mut ctx, &mut |entry, ctx| {
             let timestamps = match files.get_mut(&entry.extent.file()) {
@@ -262,7 +259,6 @@ impl Feed {
                 None => &mut *untracked_timestamps,
             };
             batch.add(entry, timestamps, ctx);
-            *emitted_entries += 1;
         });
 
         for (file_id, hash) in ctx.started_streams {
@@ -289,6 +285,9 @@ impl Feed {
             let Some(offsets) = file.consume(&(origin.start..next_position)) else { return };
             entry.extent.offsets = offsets;
             restored_time = file.timestamps.restored();
+        }
+        if entry.is_report() {
+            return self.with_pipeline(now, |pipeline, ctx, emit| pipeline.run_report(entry, ctx, emit));
         }
         if !self.apply_rate_limit(now) {
             return;
@@ -408,11 +407,6 @@ impl LineWriter<'_, '_> {
         entry.start_line(from, to, time, Extent::new(origin, next_position));
         feed.push(entry, origin, next_position, *now);
         !feed.is_full() && feed.throttled_until <= *now
-    }
-
-    /// Returns the value of the label `name` of the last line, as the pipeline has left it.
-    pub(crate) fn label(&self, name: &str) -> Option<&[u8]> {
-        self.entry.as_ref()?.label(self.feed.names.intern(name))
     }
 
     /// Pushes the entire buffer as one line with structured metadata. The line ends at `next_position`.

@@ -12,10 +12,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use skald_formats::state_report::{LABEL, LABEL_VALUE};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
-use skald_runtime::{Clock as _, LogThrottle, SystemClock};
+use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc};
 
@@ -141,7 +140,6 @@ pub struct Inbox {
     /// The sources that are registered with the feed, by the address of their checkpoint.
     sources: HashMap<usize, RegisteredSource>,
     last_source_id: u32,
-    lost_reports: LogThrottle,
 }
 
 struct RegisteredSource {
@@ -158,7 +156,6 @@ pub fn channel(wake: &Arc<Notify>, spool: Option<Arc<ReceiverSpool>>) -> (Outbox
         spool: spool.clone().map(SpoolReader::new),
         is_at_risk: Arc::default(),
         label_sets: LabelSetCache::default(),
-        lost_reports: LogThrottle::default(),
         sources: HashMap::new(),
         last_source_id: 0,
     };
@@ -194,7 +191,6 @@ impl LabelSetCache {
 impl Inbox {
     /// Returns `false` if the batch was dropped.
     fn push_to_feed(&mut self, batch: LineBatch, feed: &mut Feed, now: Timestamp) -> bool {
-        let has_reports = batch.labels.iter().any(|(name, value)| name == LABEL && value == LABEL_VALUE);
         let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return false };
         let origin = match batch.ack {
             Some(ack) => Origin { file: self.source_id(&ack.checkpoint, feed), start: ack.position },
@@ -210,29 +206,10 @@ impl Inbox {
                 None => EntryTime::new(now, TimeSource::Generated),
             };
 
-            let emitted_before = feed.emitted_entries;
             let mut writer = feed.line_writer(&line.text, &labels, now);
             writer.push_with_metadata(time, &line.metadata, origin, next_position);
-
-            if has_reports {
-                let has_label = writer.label(LABEL) == Some(LABEL_VALUE.as_bytes());
-                drop(writer);
-                if !has_label || feed.emitted_entries == emitted_before {
-                    self.warn_of_lost_report();
-                }
-            }
         }
         true
-    }
-
-    fn warn_of_lost_report(&self) {
-        if let Some(reports) = self.lost_reports.record() {
-            tracing::warn!(
-                reports,
-                "a pipeline stage or a rate limit has dropped, held back or relabeled a state report, so a failed run may not be \
-                 reported; put such stages into a `match` stage with stream!=\"run_state\""
-            );
-        }
     }
 
     /// Returns the feed's ID for the source that owns `checkpoint`, registering it if it is new.

@@ -68,4 +68,4 @@ pub use inbox::{
 };
 pub use job::{Job, JobContext};
 pub use metrics::{BatchMetrics, JobMetrics};
-pub use pipeline::{Mistake, Pipeline, TimeSource, find_mistakes};
+pub use pipeline::{Mistake, Pipeline, REPORT_FILE_LABEL, TimeSource, find_mistakes};

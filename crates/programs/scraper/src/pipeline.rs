@@ -24,6 +24,7 @@ mod metrics;
 mod multiline;
 mod multiline_entry;
 mod progress;
+mod reports;
 mod stage;
 mod template;
 mod timestamp;
@@ -37,6 +38,7 @@ use crate::metrics::JobMetrics;
 use buffer::BufferView;
 use entry::BufferedEntry;
 use inspect::InspectedStage;
+use reports::ReportPipeline;
 use stage::{Flow, Stage};
 
 pub(crate) use buffer::{ClockTime, Release};
@@ -46,6 +48,7 @@ pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
 pub use lint::{Mistake, find_mistakes};
+pub use reports::REPORT_FILE_LABEL;
 pub(crate) use stage::Context;
 
 /// The maximum nesting depth of `match` stages.
@@ -59,6 +62,7 @@ pub struct Pipeline {
     stages: Vec<Box<dyn Stage>>,
     /// The indexes of the stages that have a buffer.
     buffering: Vec<usize>,
+    reports: ReportPipeline,
     /// The names of labels and extracted keys.
     pub(crate) names: NameInterner,
 }
@@ -72,6 +76,7 @@ impl Pipeline {
         let names = NameInterner::default();
         let mut compiler = Compiler { stages: vec![], names: &names, metrics, inspect };
         compiler.add_all(stages, 0)?;
+        let reports = ReportPipeline::compile(stages, &names, metrics)?;
 
         let mut stages = compiler.stages;
         if let Some(needed) = needed_keys(&stages) {
@@ -81,13 +86,19 @@ impl Pipeline {
         }
 
         let buffering = (0..stages.len()).filter(|index| stages[*index].buffer().is_some()).collect();
-        Ok(Self { stages, buffering, names })
+        Ok(Self { stages, buffering, reports, names })
     }
 
     /// Runs an entry through the stages. Calls `emit` for each resulting entry, including buffered entries
     /// that a stage flushes.
     pub(crate) fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>, emit: &mut Emit<'_>) {
         self.run_from(0, entry, ctx, emit);
+    }
+
+    /// Like [`Self::run`], for an entry that [is a state report](Entry::is_report).
+    pub(crate) fn run_report(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>, emit: &mut Emit<'_>) {
+        self.reports.run(entry, ctx);
+        emit(entry, ctx);
     }
 
     fn run_from(&mut self, first: usize, entry: &mut Entry<'_>, ctx: &mut Context<'_>, emit: &mut Emit<'_>) {
@@ -204,21 +215,7 @@ impl Compiler<'_> {
         }
 
         for stage in stages {
-            let Yaml::Object(stage) = stage else {
-                bail!("pipeline stage must be a map with the stage name as its only key");
-            };
-            let (name, value) = match stage.iter().next() {
-                Some(pair) if stage.len() == 1 => pair,
-                _ => bail!("pipeline stage must contain only one key"),
-            };
-
-            // As in Promtail, the case of a setting's name does not matter.
-            let value = match value {
-                Yaml::Object(settings) if lint::known_keys(name).is_some() => {
-                    settings.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone())).collect()
-                }
-                value => value.clone(),
-            };
+            let (name, value) = parse_stage(stage)?;
             self.add(name, value, depth).with_context(|| format!("invalid {name} stage config"))?;
         }
         Ok(())
@@ -239,35 +236,7 @@ impl Compiler<'_> {
                 let config: filter::MatchConfig = stage::parse_config(value)?;
                 return self.add_match(&config, depth);
             }
-            "cri" => Box::new(cri::CriStage::new(value, names)?),
-            "regex" => Box::new(capture::RegexStage::new(value, names)?),
-            "replace" => Box::new(capture::ReplaceStage::new(value, names)?),
-            "logfmt" => Box::new(capture::LogfmtStage::new(value, names)?),
-            "json" => Box::new(json::JsonStage::new(value, names)?),
-            "template" => Box::new(template::TemplateStage::new(value, names)?),
-            "timestamp" => Box::new(timestamp::TimestampStage::new(value, names)?),
-            "output" => Box::new(labels::OutputStage::new(value, names)?),
-            "labels" => Box::new(labels::LabelsStage::new(value, names)?),
-            "static_labels" => Box::new(labels::StaticLabelsStage::new(value, names)?),
-            "labeldrop" => Box::new(labels::LabelDropStage(labels::parse_names(value, names, name)?)),
-            "labelallow" => Box::new(labels::LabelAllowStage(labels::parse_names(value, names, name)?)),
-            "structured_metadata" | "non_indexed_labels" => {
-                Box::new(labels::StructuredMetadataStage::new(value, names)?)
-            }
-            "tenant" => Box::new(labels::TenantStage::new(value, names)?),
-            "pack" => Box::new(labels::PackStage::new(value, names)?),
-            "decolorize" => Box::new(labels::DecolorizeStage),
-            "eventlogmessage" => Box::new(labels::EventLogMessageStage::new(value, names)?),
-            "metrics" => Box::new(metrics::MetricsStage::new(value, names, &self.metrics.custom)?),
-            "multiline" => Box::new(multiline::MultilineStage::new(value, names)?),
-            "drop" => Box::new(filter::DropStage::new(value, names)?),
-            "limit" => Box::new(filter::LimitStage::new(value, names)?),
-            "progress" => Box::new(progress::ProgressStage::new()),
-            "launcher" => Box::new(launcher::LauncherStage::new(value, names)?),
-            "traceback" => Box::new(traceback::TracebackStage::new(value, names)?),
-            "sampling" => Box::new(filter::SamplingStage::new(value)?),
-            "geoip" => Box::new(geoip::GeoipStage::new(value, names)?),
-            other => bail!("unknown stage type: {other}"),
+            _ => new_stage(name, value, names, self.metrics)?,
         };
 
         self.push(name, stage);
@@ -297,6 +266,61 @@ impl Compiler<'_> {
         self.stages.extend(inner_stages);
         Ok(())
     }
+}
+
+/// Returns the name and the settings of a stage.
+fn parse_stage(stage: &Yaml) -> Result<(&str, Yaml)> {
+    let Yaml::Object(stage) = stage else {
+        bail!("pipeline stage must be a map with the stage name as its only key");
+    };
+    let (name, value) = match stage.iter().next() {
+        Some(pair) if stage.len() == 1 => pair,
+        _ => bail!("pipeline stage must contain only one key"),
+    };
+
+    // As in Promtail, the case of a setting's name does not matter.
+    let value = match value {
+        Yaml::Object(settings) if lint::known_keys(name).is_some() => {
+            settings.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone())).collect()
+        }
+        value => value.clone(),
+    };
+    Ok((name, value))
+}
+
+/// Creates a stage that contains no others.
+fn new_stage(name: &str, value: Yaml, names: &NameInterner, metrics: &JobMetrics) -> Result<Box<dyn Stage>> {
+    Ok(match name {
+        "cri" => Box::new(cri::CriStage::new(value, names)?),
+        "regex" => Box::new(capture::RegexStage::new(value, names)?),
+        "replace" => Box::new(capture::ReplaceStage::new(value, names)?),
+        "logfmt" => Box::new(capture::LogfmtStage::new(value, names)?),
+        "json" => Box::new(json::JsonStage::new(value, names)?),
+        "template" => Box::new(template::TemplateStage::new(value, names)?),
+        "timestamp" => Box::new(timestamp::TimestampStage::new(value, names)?),
+        "output" => Box::new(labels::OutputStage::new(value, names)?),
+        "labels" => Box::new(labels::LabelsStage::new(value, names)?),
+        "static_labels" => Box::new(labels::StaticLabelsStage::new(value, names)?),
+        "labeldrop" => Box::new(labels::LabelDropStage(labels::parse_names(value, names, name)?)),
+        "labelallow" => Box::new(labels::LabelAllowStage(labels::parse_names(value, names, name)?)),
+        "structured_metadata" | "non_indexed_labels" => {
+            Box::new(labels::StructuredMetadataStage::new(value, names)?)
+        }
+        "tenant" => Box::new(labels::TenantStage::new(value, names)?),
+        "pack" => Box::new(labels::PackStage::new(value, names)?),
+        "decolorize" => Box::new(labels::DecolorizeStage),
+        "eventlogmessage" => Box::new(labels::EventLogMessageStage::new(value, names)?),
+        "metrics" => Box::new(metrics::MetricsStage::new(value, names, &metrics.custom)?),
+        "multiline" => Box::new(multiline::MultilineStage::new(value, names)?),
+        "drop" => Box::new(filter::DropStage::new(value, names)?),
+        "limit" => Box::new(filter::LimitStage::new(value, names)?),
+        "progress" => Box::new(progress::ProgressStage::new()),
+        "launcher" => Box::new(launcher::LauncherStage::new(value, names)?),
+        "traceback" => Box::new(traceback::TracebackStage::new(value, names)?),
+        "sampling" => Box::new(filter::SamplingStage::new(value)?),
+        "geoip" => Box::new(geoip::GeoipStage::new(value, names)?),
+        other => bail!("unknown stage type: {other}"),
+    })
 }
 
 /// Returns the stages that parse Docker's JSON format.

@@ -16,7 +16,8 @@ use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Clock as _, SystemClock};
 use skald_scraper::{
-    IncomingLine, LineBatch, OWNER_LABEL, Outbox, Positions, TargetGroup, TargetRegistry, TimeSource,
+    IncomingLine, LineBatch, OWNER_LABEL, Outbox, Positions, REPORT_FILE_LABEL, TargetGroup, TargetRegistry,
+    TimeSource,
 };
 
 use super::MIN_REFRESH_INTERVAL;
@@ -71,15 +72,12 @@ impl SlurmDiscoverer {
 
         let now = SystemClock.now();
         jobs.retire(self.registry.unacknowledged_since().unwrap_or(now));
-        let mut down_nodes = HashMap::new();
+        let mut down_nodes = commands::DownNodes::default();
         for (mut job, occasion) in jobs.update(queue, &endings, now) {
             let report = &mut job.report;
             let is_interrupted = report.state == State::Retrying || report.reason == "NODE_FAIL";
             if is_interrupted && occasion == Occasion::Change && !report.nodes.is_empty() {
-                if !down_nodes.contains_key(&report.nodes) {
-                    down_nodes.insert(report.nodes.clone(), commands::down_nodes(&report.nodes).await);
-                }
-                report.down_nodes.clone_from(&down_nodes[&report.nodes]);
+                report.down_nodes = down_nodes.among(&report.nodes).await;
                 jobs.set_down_nodes(report);
             }
             self.send_report(&job, occasion, now).await;
@@ -94,6 +92,7 @@ impl SlurmDiscoverer {
         }
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
         labels.insert(state_report::LABEL.into(), state_report::LABEL_VALUE.into());
+        labels.extend(job.outputs.first().map(|file| (REPORT_FILE_LABEL.to_owned(), file.clone())));
 
         let text = job.report.to_line(occasion).into_bytes();
         let lines = vec![IncomingLine { timestamp: Some(now), text, metadata: vec![] }];

@@ -363,6 +363,10 @@ impl EventSource {
         }
         labels.insert(state_report::LABEL.into(), stream.into());
         labels.extend(self.config.labels.clone());
+        // Only this label makes a line a report, so no static label replaces it.
+        if stream == state_report::LABEL_VALUE {
+            labels.insert(state_report::LABEL.into(), stream.into());
+        }
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
         labels.into_iter().collect()
     }

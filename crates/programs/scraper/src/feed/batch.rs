@@ -8,7 +8,7 @@ use std::time::Duration;
 use prometheus::IntCounterVec;
 use rustc_hash::FxHashMap;
 use skald_formats::lines::{self, MAX_LINE_BYTES};
-use skald_formats::utf8;
+use skald_formats::{state_report, utf8};
 use skald_model::Timestamp;
 use skald_model::labels::format_borrowed_pairs;
 use skald_model::time::TimestampExt as _;
@@ -75,6 +75,8 @@ pub struct BatchConfig {
 pub(super) struct Batch {
     config: Arc<BatchConfig>,
     names: NameInterner,
+    /// The label that marks state reports.
+    report_label: NameId,
     /// Caches the names of structured metadata, because resolving one takes a lock.
     metadata_names: FxHashMap<NameId, Arc<str>>,
     metrics: BatchMetrics,
@@ -128,6 +130,7 @@ impl Batch {
     pub(super) fn new(config: Arc<BatchConfig>, names: NameInterner, metrics: BatchMetrics) -> Self {
         Self {
             config,
+            report_label: names.intern(state_report::LABEL),
             names,
             metadata_names: FxHashMap::default(),
             metrics,
@@ -170,7 +173,7 @@ impl Batch {
     /// Adds an entry, enforcing the line length and stream limits. `timestamps` is the state of its file.
     pub(super) fn add(&mut self, entry: &Entry<'_>, timestamps: &mut Timestamps, ctx: &Context<'_>) {
         self.start_timer(ctx.now);
-        let Some(line) = self.limit_line_length(entry.line()) else { return };
+        let Some(line) = self.limit_line_length(entry) else { return };
         let Some(index) = self.stream_index(entry) else {
             self.count_dropped("stream_limited", line.len());
             return;
@@ -222,9 +225,10 @@ impl Batch {
 
     /// Applies `max_line_size`. Returns `None` if the line is dropped.
     #[inline]
-    fn limit_line_length<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
+    fn limit_line_length<'l>(&self, entry: &'l Entry<'_>) -> Option<&'l [u8]> {
+        let line = entry.line();
         let max_bytes = self.config.max_line_bytes;
-        if max_bytes == 0 || line.len() <= max_bytes {
+        if max_bytes == 0 || line.len() <= max_bytes || self.is_exempt(entry) {
             return Some(line);
         }
         if !self.config.truncate_lines {
@@ -235,6 +239,11 @@ impl Batch {
         let BatchMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
         self.count(mutated_entries, mutated_bytes, "line_too_long", line.len() - max_bytes);
         Some(&line[..max_bytes])
+    }
+
+    /// The limits on lines and streams spare state reports, on which the status of a run rests.
+    fn is_exempt(&self, entry: &Entry<'_>) -> bool {
+        entry.label(self.report_label) == Some(state_report::LABEL_VALUE.as_bytes())
     }
 
     fn count_dropped(&self, reason: &str, size: usize) {
@@ -281,7 +290,10 @@ impl Batch {
         if let Some(index) = self.by_labels.get(&labels) {
             return Some(*index);
         }
-        if self.config.max_streams > 0 && self.by_labels.len() >= self.config.max_streams {
+        if self.config.max_streams > 0
+            && self.by_labels.len() >= self.config.max_streams
+            && !self.is_exempt(entry)
+        {
             return None;
         }
 

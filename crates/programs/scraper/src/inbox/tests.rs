@@ -12,15 +12,10 @@ use crate::pipeline::Pipeline;
 
 /// Opens a queue with a spool below `dir`, and a feed for its lines.
 fn open(dir: &Path, max_bytes: u64) -> (Outbox, Inbox, Feed) {
-    open_with_stages(dir, max_bytes, "[]")
-}
-
-fn open_with_stages(dir: &Path, max_bytes: u64, stages: &str) -> (Outbox, Inbox, Feed) {
     let spool = ReceiverSpool::create(dir, &SpooledJob::default(), max_bytes).unwrap();
     let (outbox, inbox) = channel(&Arc::default(), Some(spool));
     let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
-    let stages: Vec<_> = skald_config::yaml::from_str(stages).unwrap();
-    let pipeline = Pipeline::compile(&stages, &metrics, false).unwrap();
+    let pipeline = Pipeline::compile(&[], &metrics, false).unwrap();
     let config =
         BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1 << 20, ..BatchConfig::default() };
     (outbox, inbox, Feed::new(pipeline, Arc::new(config), None, metrics))
@@ -129,22 +124,4 @@ async fn sending_and_closing_wake_the_job() {
     assert!(is_woken().await && !is_woken().await);
     drop(outbox);
     assert!(is_woken().await);
-}
-
-#[tokio::test]
-async fn warns_if_the_pipeline_loses_a_state_report() {
-    for (stages, is_lost) in [
-        ("[static_labels: {team: a}]", false),
-        ("[drop: {expression: fail}]", true),
-        ("[labeldrop: [stream]]", true),
-    ] {
-        let dir = tempfile::tempdir().unwrap();
-        let (outbox, mut inbox, mut feed) = open_with_stages(dir.path(), 1 << 20, stages);
-        let labels = vec![("a".into(), "b".into()), (LABEL.into(), LABEL_VALUE.into())];
-        outbox.send(LineBatch { labels, ..batch(&[r#"{"id":"1","state":"failed"}"#]) }).await;
-        read_all(&mut inbox, &mut feed);
-
-        // After a warning, the throttle holds back the next one.
-        assert_eq!(inbox.lost_reports.record().is_none(), is_lost, "{stages}");
-    }
 }

@@ -116,7 +116,7 @@ const FAILED_REPLACEMENT: &[u8] = b"<template failed>";
 /// The `replace` stage: replaces each capture group, or without groups the whole match, with the output of a template.
 pub(super) struct ReplaceStage {
     regex: Regex,
-    source: Option<NameId>,
+    pub(super) source: Option<NameId>,
     /// The index and the name of each group to replace. Group 0 is the whole match.
     groups: Vec<(usize, Option<NameId>)>,
     template: StageTemplate,
@@ -137,7 +137,12 @@ impl ReplaceStage {
 
     /// Returns `text` with all capture groups replaced, or `None` if nothing matches.
     /// Appends the replacement of each named group of the first match to `named`.
-    fn replace(&self, entry: &Entry<'_>, text: &[u8], named: &mut Vec<(NameId, Vec<u8>)>) -> Option<Vec<u8>> {
+    pub(super) fn replace(
+        &self,
+        entry: &Entry<'_>,
+        text: &[u8],
+        named: &mut Vec<(NameId, Vec<u8>)>,
+    ) -> Option<Vec<u8>> {
         let mut out = vec![];
         let mut written = 0;
         let mut replacement = vec![];

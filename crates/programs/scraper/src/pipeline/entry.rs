@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use skald_formats::state_report::{self, StateReport};
 use skald_model::Timestamp;
 use skald_model::time::nanos;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -64,6 +65,8 @@ pub(crate) struct LabelSet {
     /// A hash of the labels, which is the same after a restart.
     hash: u64,
     pairs: Vec<(NameId, Box<[u8]>)>,
+    /// Whether the labels mark a stream of state reports.
+    has_reports: bool,
 }
 
 impl LabelSet {
@@ -73,13 +76,15 @@ impl LabelSet {
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
         let mut hash = 0;
+        let mut has_reports = false;
         let pairs = pairs.into_iter();
         let mut interned = Vec::with_capacity(pairs.size_hint().0);
         for (name, value) in pairs {
             hash ^= xxh3_64_with_seed(value.as_bytes(), xxh3_64(name.as_bytes()));
+            has_reports |= name == state_report::LABEL && value == state_report::LABEL_VALUE;
             interned.push((names.intern(name), value.as_bytes().into()));
         }
-        Self { id, hash, pairs: interned }
+        Self { id, hash, pairs: interned, has_reports }
     }
 
     fn get(&self, name: NameId) -> Option<&[u8]> {
@@ -304,6 +309,11 @@ impl<'s> Entry<'s> {
 
     pub(crate) fn line(&self) -> &[u8] {
         self.bytes(self.line)
+    }
+
+    /// Returns `true` if the line is a valid state report, and its target has the label of one.
+    pub(crate) fn is_report(&self) -> bool {
+        self.base.has_reports && StateReport::parse(self.line()).is_ok()
     }
 
     pub(crate) fn line_span(&self) -> Span {

@@ -401,12 +401,20 @@ impl MatchStage {
         Ok(Self { matchers, filters, drop_reason_label, nested_stages: 0 })
     }
 
-    fn matches(&self, entry: &Entry<'_>) -> bool {
-        let has_labels = self.matchers.iter().all(|(name, matcher)| {
+    pub(super) fn matches(&self, entry: &Entry<'_>) -> bool {
+        self.matches_labels(entry, None) && self.matches_line(entry.line())
+    }
+
+    /// Returns `true` if `entry` passes the matchers of all labels but the `ignored` one.
+    pub(super) fn matches_labels(&self, entry: &Entry<'_>, ignored: Option<NameId>) -> bool {
+        self.matchers.iter().filter(|(name, _)| Some(*name) != ignored).all(|(name, matcher)| {
             let value = entry.label(*name).unwrap_or_default();
             matcher.matches(&String::from_utf8_lossy(value))
-        });
-        has_labels && self.filters.iter().all(|filter| filter.accepts(entry.line()))
+        })
+    }
+
+    pub(super) fn matches_line(&self, line: &[u8]) -> bool {
+        self.filters.iter().all(|filter| filter.accepts(line))
     }
 }
 

@@ -178,7 +178,7 @@ pub(super) struct TemplateConfig {
 
 /// Sets a key of the extracted map to the output of a template. Empty output removes the key.
 pub(super) struct TemplateStage {
-    source: NameId,
+    pub(super) source: NameId,
     template: StageTemplate,
     output: Vec<u8>,
     /// The key, until the first failure has been logged.

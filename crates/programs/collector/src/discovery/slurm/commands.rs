@@ -5,13 +5,16 @@ use std::io;
 use std::process::Command;
 use std::time::Duration;
 
-use skald_formats::state_report::{State, StateReport, count_gpus};
+use skald_formats::state_report::{State, StateReport, count_gpus, cut_host_list};
 use skald_runtime::process::Process;
+use tokio::time::Instant;
 
 use super::files::Naming;
 use super::jobs::{Ending, Job, QueuedJob};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
+/// The reports of all jobs wait for `sinfo`, which is asked once for each interrupted job.
+const MAX_SINFO_TIME: Duration = Duration::from_secs(30);
 const MAX_OUTPUT_BYTES: u64 = 256 << 20;
 const IDS_PER_CALL: usize = 1000;
 /// Longer job names and reasons are cut off.
@@ -113,8 +116,31 @@ pub(super) async fn endings(ids: &[String]) -> HashMap<String, Ending> {
     endings
 }
 
-/// Returns those of `nodes` that are down, as a host list. Slurm does not record why it has requeued a job.
-pub(super) async fn down_nodes(nodes: &str) -> String {
+/// Finds the nodes that are down, during one refresh. Slurm does not record why it has requeued a job.
+#[derive(Default)]
+pub(super) struct DownNodes {
+    /// The answer for each host list.
+    known: HashMap<String, String>,
+    spent: Duration,
+}
+
+impl DownNodes {
+    /// Returns those of `nodes` that are down, as a host list. Returns none once `sinfo` has taken [`MAX_SINFO_TIME`].
+    pub(super) async fn among(&mut self, nodes: &str) -> String {
+        self.ask(nodes, ask_sinfo).await
+    }
+
+    async fn ask(&mut self, nodes: &str, sinfo: impl AsyncFnOnce(&str) -> String) -> String {
+        if !self.known.contains_key(nodes) && self.spent < MAX_SINFO_TIME {
+            let started = Instant::now();
+            self.known.insert(nodes.to_owned(), sinfo(nodes).await);
+            self.spent += started.elapsed();
+        }
+        self.known.get(nodes).cloned().unwrap_or_default()
+    }
+}
+
+async fn ask_sinfo(nodes: &str) -> String {
     let mut command = Command::new("sinfo");
     command.args(["--noheader", "--all", "--states=down", "--format=%N", &format!("--nodes={nodes}")]);
 
@@ -122,7 +148,7 @@ pub(super) async fn down_nodes(nodes: &str) -> String {
         tracing::warn!(%error, "failed to ask sinfo whether a node has failed");
         String::new()
     });
-    cut_nodes(&output.split_whitespace().collect::<Vec<_>>().join(","))
+    cut_host_list(&output.split_whitespace().collect::<Vec<_>>().join(","), MAX_NODES_BYTES)
 }
 
 async fn run(mut command: Command) -> io::Result<String> {
@@ -189,15 +215,6 @@ fn cut(text: &str, max_bytes: usize) -> &str {
     &text[..text.floor_char_boundary(max_bytes)]
 }
 
-/// Cuts a host list at a comma, so that it stays valid.
-fn cut_nodes(list: &str) -> String {
-    if list.len() <= MAX_NODES_BYTES {
-        return list.to_owned();
-    }
-    let (kept, _) = cut(list, MAX_NODES_BYTES).rsplit_once(',').unwrap_or_default();
-    if kept.rfind('[') > kept.rfind(']') { format!("{kept}]") } else { kept.to_owned() }
-}
-
 impl Row<'_> {
     fn to_job(&self) -> Option<QueuedJob> {
         if self.number("BatchFlag")? == 0 {
@@ -239,7 +256,8 @@ impl Row<'_> {
         }
 
         // A queued job has an estimated start, and one that runs has its time limit as its end.
-        let nodes = if is_queued { String::new() } else { cut_nodes(self.text("NodeList")) };
+        let nodes =
+            if is_queued { String::new() } else { cut_host_list(self.text("NodeList"), MAX_NODES_BYTES) };
         StateReport {
             id: job_id(self.text("JobArrayID")),
             state: if is_queued { State::Waiting } else { state },
@@ -342,5 +360,20 @@ mod tests {
     fn other_output_is_not_an_empty_queue() {
         assert!(parse_queue("", "#", |_| true).unwrap().is_empty());
         assert!(parse_queue("7 main fit ada R\n", "#", |_| true).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_sinfo_delays_a_refresh_once_and_not_for_each_job() {
+        let slow = async |nodes: &str| {
+            tokio::time::sleep(TIMEOUT).await;
+            nodes.to_owned()
+        };
+        let started = Instant::now();
+        let mut down = DownNodes::default();
+
+        for (nodes, expected) in [("a", "a"), ("b", ""), ("a", "a")] {
+            assert_eq!(down.ask(nodes, slow).await, expected);
+        }
+        assert!(started.elapsed() < 2 * TIMEOUT);
     }
 }
