@@ -9,15 +9,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Timestamp};
+use skald_notifications::predates_delete;
 
 use crate::memory::alert_bytes;
 use crate::rules::Pairs;
 
 /// How long a resolved alert is retained and resent.
 const RESOLVED_RETENTION: Duration = Duration::from_mins(15);
-
-/// Allows for query frontends that see the commit of a delete request later than the ruler.
-const DELETE_VISIBILITY_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -76,7 +74,7 @@ pub(crate) struct Alert {
     /// The first evaluation that did not return the series. `keep_firing_for` is measured from here.
     #[serde(default, rename = "kept_since", skip_serializing_if = "Option::is_none")]
     pub(crate) keep_firing_since: Option<Timestamp>,
-    /// Whether its notification has been put into the [outbox](crate::outbox).
+    /// Whether its notification has been put into the [outbox](skald_notifications::Outbox).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_queued: bool,
     /// When the alert was last sent to Alertmanager. This is not persisted, so after a restart, or when another ruler takes
@@ -326,16 +324,6 @@ impl Alert {
         let is_newly_resolved = self.resolved_at.is_some_and(|resolved_at| resolved_at > sent_at);
         is_newly_resolved || time.since(sent_at) > resend_delay
     }
-}
-
-/// Returns `true` if the evaluation at `time`, which knew the delete request of `known_delete`, may have run before that
-/// of `created_at` took effect. Comparing times is not enough, because a request can be committed long after its creation.
-pub(crate) fn predates_delete(
-    time: Timestamp,
-    known_delete: Option<Timestamp>,
-    created_at: Timestamp,
-) -> bool {
-    known_delete.is_none_or(|known| known < created_at) || time <= created_at.plus(DELETE_VISIBILITY_MARGIN)
 }
 
 #[cfg(test)]

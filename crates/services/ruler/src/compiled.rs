@@ -7,10 +7,10 @@ use skald_literals::strings::quote;
 use skald_logql::{Expr, canonical, format_one_line};
 use skald_model::time::{TimestampExt as _, duration};
 use skald_model::{Error, Labels, TimeRange, Timestamp};
+use skald_notifications::Subscription;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
-use crate::subscription::Subscription;
 use crate::template::NamedTemplate;
 
 /// The annotation that holds sample log lines when `alert_lines` is set.
@@ -64,7 +64,7 @@ impl CompiledRule {
             display_query: format_one_line(&expr),
             is_log_query: matches!(expr, Expr::Log(_)),
             is_suspended: group.is_suspended,
-            subscription: Subscription::for_rule(&rule),
+            subscription: rule.subscription(),
             line_source: LineSource::from_expr(&expr),
             lookback: lookback(&expr),
             labels: parse_templates(&rule, &rule.labels)?,

@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
+use skald_notifications::{ChannelConfig, DEFAULT_CHANNEL, validate_channels};
 use skald_relabel::{RelabelConfig, Relabeling};
 use skald_secret::{Secret, SecretUrl};
-
-use crate::channels::{ChannelConfig, DEFAULT_CHANNEL, validate_channels};
 
 pub(crate) use self::tenancy::Tenancy;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use skald_ingestion_rules::credentials;
 use skald_model::text::truncated;
 use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
+use skald_notifications::is_retryable;
 use skald_runtime::pool::{Cancellation, WorkPool};
 
 use crate::alerts::AlertCandidate;
@@ -222,11 +223,6 @@ fn result_bytes(result: &QueryResult) -> usize {
         QueryResult::Lines(lines) => lines.iter().map(String::capacity).sum(),
         QueryResult::Failed(error) => error.len(),
     }
-}
-
-/// Returns `true` if a failed rule query may succeed when retried.
-pub(crate) fn is_retryable(error: &Error) -> bool {
-    matches!(error.kind, Kind::Unavailable | Kind::SnapshotTooOld | Kind::LimitExceeded | Kind::Cancelled)
 }
 
 /// Returns the labels under which a recording rule writes `series`. The rule's labels override those of the series.

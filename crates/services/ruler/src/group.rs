@@ -1,47 +1,34 @@
 //! Runtime representation of a rule group: its compiled rules, schedule and state.
 
+mod context;
 mod handover;
 mod notify;
 mod run;
 mod subscribe;
 mod watchdog;
 
-use std::collections::BTreeMap;
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use skald_model::{Error, Result, TenantId};
+use skald_notifications::{Holder, Outbox, Subscription};
 
 use crate::compiled::CompiledRule;
 use crate::memory::{Reservation, TenantMemory};
 use crate::rules::RuleGroup;
+use crate::rules::subscription::{BUILT_IN_NAMESPACE, INTERVAL};
 use crate::schedule::Schedule;
 use crate::state::GroupState;
-use crate::subscription::{BUILT_IN_NAMESPACE, Subscription};
 
-pub(crate) use notify::{LOSS_ANNOTATION, notification_id, without_own};
-pub(crate) use run::{GroupContext, GroupRunner};
+pub(crate) use context::{GroupContext, GroupRunner};
+pub(crate) use notify::notification_id;
 use watchdog::Watchdog;
 
 /// The longest interval that timestamps can express. A stored group may claim a longer one.
 const MAX_INTERVAL: Duration = Duration::from_nanos(i64::MAX as u64);
-
-/// Identifies a rule group within its tenant. The Prometheus API lists groups in this order.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct GroupName {
-    pub(crate) namespace: String,
-    pub(crate) group: String,
-}
-
-impl GroupName {
-    pub(crate) fn new(namespace: &str, group: &str) -> Self {
-        Self { namespace: namespace.to_owned(), group: group.to_owned() }
-    }
-}
-
-pub(crate) type GroupsByName<T> = BTreeMap<GroupName, T>;
 
 /// Identifies a rule group across tenants and namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,6 +77,7 @@ pub(crate) struct Group {
     pub(crate) memory: Arc<TenantMemory>,
     /// The memory that is reserved for the definition and the compiled rules.
     reservation: Reservation,
+    outbox_reservation: Reservation,
 }
 
 impl Group {
@@ -118,6 +106,8 @@ impl Group {
         let reservation =
             previous.map_or_else(|| memory.definitions.reservation(), |old| old.reservation.clone());
         reservation.resize(definition.memory_bytes(&id.namespace))?;
+        let outbox_reservation =
+            previous.map_or_else(|| memory.state.reservation(), |old| old.outbox_reservation.clone());
         let state = previous.map_or_default(|old| old.state.lock().clone());
 
         let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)
@@ -127,11 +117,7 @@ impl Group {
         let only_subscribes = !rules.is_empty() && rules.iter().all(|rule| rule.subscription.is_some());
         let interval = definition
             .interval
-            .unwrap_or(if only_subscribes {
-                defaults.interval.min(crate::subscription::INTERVAL)
-            } else {
-                defaults.interval
-            })
+            .unwrap_or(if only_subscribes { defaults.interval.min(INTERVAL) } else { defaults.interval })
             .min(MAX_INTERVAL);
         let query_offset = definition.query_offset.unwrap_or(defaults.query_offset);
         let group = Self {
@@ -147,6 +133,7 @@ impl Group {
             query_offset,
             memory,
             reservation,
+            outbox_reservation,
         };
         *group.state.lock() = group.adapt(state);
         Ok(group)
@@ -162,7 +149,7 @@ impl Group {
     pub(crate) fn restore(&self, state: GroupState) {
         let mut current = self.state.lock();
         *current = self.adapt(state);
-        current.outbox.charge(&self.memory.state);
+        current.outbox.charge(&|bytes| self.reserve(bytes));
         for rule in &mut current.rules {
             rule.charge(&self.memory.state);
         }
@@ -186,6 +173,24 @@ impl Group {
     /// Returns `true` if this group was compiled from the same definition and defaults.
     pub(crate) fn matches(&self, definition: &RuleGroup, defaults: &GroupDefaults) -> bool {
         *self.definition == *definition && self.defaults == *defaults
+    }
+}
+
+impl Holder for Group {
+    fn tenant(&self) -> &TenantId {
+        &self.id.tenant
+    }
+
+    fn is_fallback(&self) -> bool {
+        self.id.is_built_in()
+    }
+
+    fn outbox(&self) -> impl DerefMut<Target = Outbox> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.outbox)
+    }
+
+    fn reserve(&self, bytes: usize) -> bool {
+        self.outbox_reservation.resize(bytes).is_ok()
     }
 }
 

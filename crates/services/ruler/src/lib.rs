@@ -3,6 +3,7 @@
 //!
 //! [`Ruler`] loads rule groups ([`rules`]) from a rule store ([`store`]) and evaluates them through a
 //! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_rule`] reports likely mistakes in them.
+//! Subscriptions and channels are the work of [`skald_notifications`], whose state the ruler saves with each group.
 //!
 //! # Guarantees
 //! - A restart, a crash, or a handover of a group to another ruler does not resolve or duplicate an alert,
@@ -44,7 +45,6 @@
 )]
 
 mod alerts;
-mod channels;
 mod compiled;
 mod config;
 mod dry_run;
@@ -55,7 +55,6 @@ mod lint;
 mod memory;
 mod metrics;
 mod notifier;
-mod outbox;
 mod overrides;
 mod query_client;
 mod remote_write;
@@ -69,10 +68,9 @@ mod service;
 mod state;
 mod state_store;
 pub mod store;
-mod subscription;
 mod template;
+mod usage;
 
-pub use channels::{ChannelConfig, ChannelFormat, Transport, WebUi};
 pub use config::{
     AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
     WalConfig, WriteClientConfig,
@@ -86,3 +84,4 @@ pub use overrides::{
 pub use query_client::{FrontendQueryClient, QueryClient, Sample};
 pub use remote_write::BackfillWriter;
 pub use ruler::{Dependencies, Ruler};
+pub use skald_notifications::{ChannelConfig, ChannelFormat, Transport, WebUi};

@@ -15,16 +15,15 @@
 //!
 //! Unlike [`skald_runtime::memory`], nothing waits for memory, because rules hold theirs indefinitely.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use skald_config::units::format_bytes;
 use skald_model::{Error, Labels, Result, TenantId};
+use skald_notifications::size::{pair_bytes, pairs_bytes};
 use tokio::sync::Semaphore;
-
-use crate::rules::Pairs;
 
 /// How many copies of an alert can exist at once: in the rule's state, in its next evaluation, in the state that
 /// is being saved, and in an API response. They are charged in advance, so that a tenant that has used up its
@@ -33,10 +32,9 @@ pub(crate) const ALERT_COPIES: usize = 8;
 /// How many copies of a recorded series can exist at once. There are fewer, because it is neither saved nor listed.
 const SERIES_COPIES: usize = 4;
 
-/// The fixed sizes of one copy of an alert, of a series, and of a label or annotation.
+/// The fixed sizes of one copy of an alert and of a series.
 const ALERT_OVERHEAD_BYTES: usize = 512;
 const SERIES_OVERHEAD_BYTES: usize = 64;
-const PAIR_OVERHEAD_BYTES: usize = 64;
 
 /// The memory of all rules. Clones share it.
 #[derive(Clone, Debug)]
@@ -263,7 +261,7 @@ impl Drop for ReservationState {
 }
 
 /// Returns the charge for an alert.
-pub(crate) fn alert_bytes(labels: &Labels, annotations: &Pairs) -> usize {
+pub(crate) fn alert_bytes(labels: &Labels, annotations: &BTreeMap<String, String>) -> usize {
     let labels: usize = labels.iter().map(|(name, value)| pair_bytes(name, value)).sum();
     ALERT_COPIES * (ALERT_OVERHEAD_BYTES + labels + pairs_bytes(annotations))
 }
@@ -271,29 +269,6 @@ pub(crate) fn alert_bytes(labels: &Labels, annotations: &Pairs) -> usize {
 /// Returns the charge for a series.
 pub(crate) fn series_bytes(labels: &Labels) -> usize {
     SERIES_COPIES * (SERIES_OVERHEAD_BYTES + labels.packed().len())
-}
-
-/// Returns the size of one copy of `pairs`.
-pub(crate) fn pairs_bytes(pairs: &Pairs) -> usize {
-    pairs.iter().map(|(name, value)| pair_bytes(name, value)).sum()
-}
-
-/// Returns the size of one copy of a label or annotation.
-pub(crate) fn pair_bytes(name: &str, value: &str) -> usize {
-    PAIR_OVERHEAD_BYTES + text_bytes(name) + text_bytes(value)
-}
-
-/// Returns the length of `text` with JSON escapes, which is the longest form in which the ruler holds it.
-pub(crate) fn text_bytes(text: &str) -> usize {
-    let mut bytes = 0;
-    for byte in text.as_bytes() {
-        bytes += match byte {
-            b'"' | b'\\' | b'\n' | b'\r' | b'\t' => r"\n".len(),
-            0..0x20 => r"\u0000".len(),
-            _ => 1,
-        };
-    }
-    bytes
 }
 
 #[cfg(test)]

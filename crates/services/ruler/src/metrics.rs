@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use prometheus::{Gauge, GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
+use skald_notifications::ChannelMetrics;
 
 use crate::schedule::seconds;
 
 const ALERTMANAGER_LABELS: [&str; 2] = ["alertmanager", "user"];
-const CHANNEL_LABELS: [&str; 2] = ["channel", "user"];
 const REMOTE_LABELS: [&str; 3] = ["remote_name", "tenant", "url"];
 const GROUP_LABELS: [&str; 2] = ["rule_group", "user"];
 
@@ -83,19 +83,6 @@ skald_runtime::metrics! {
         pub(crate) dropped: IntCounterVec = "loki_prometheus_notifications_dropped_total", labels: ["user"];
         /// Number of alerts in the notification queue.
         pub(crate) queue_length: IntGaugeVec = "loki_prometheus_notifications_queue_length", labels: ["user"];
-    }
-
-    /// Metrics of channels.
-    #[derive(Clone)]
-    pub(crate) struct ChannelMetrics {
-        /// Total messages that a channel accepted.
-        pub(crate) messages: IntCounterVec = "skald_ruler_channel_messages_total", labels: CHANNEL_LABELS;
-        /// Total failed attempts to send a message to a channel.
-        pub(crate) failures: IntCounterVec = "skald_ruler_channel_failures_total", labels: CHANNEL_LABELS;
-        /// Total notifications that a channel refused, or that could not be delivered for a day.
-        pub(crate) dropped: IntCounterVec = "skald_ruler_channel_dropped_notifications_total", labels: CHANNEL_LABELS;
-        /// Number of notifications that wait for a channel.
-        pub(crate) pending: IntGaugeVec = "skald_ruler_channel_pending_notifications", labels: CHANNEL_LABELS;
     }
 }
 

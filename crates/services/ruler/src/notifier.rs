@@ -16,14 +16,15 @@ use serde::Serialize;
 use skald_model::label_text::ascii_name;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
+use skald_notifications::mask_credentials;
+use skald_notifications::size::pairs_bytes;
 use skald_relabel::Relabeling;
 use skald_rpc::health::Condition;
 use skald_runtime::{CancellationToken, Clock, Tasks};
 
 use crate::config::{AlertmanagerConfig, Config};
-use crate::memory::{Budget, pairs_bytes};
+use crate::memory::Budget;
 use crate::metrics::NotificationMetrics;
-use crate::outbox::mask_credentials;
 use crate::rules::Pairs;
 use crate::schedule::MILLISECOND;
 use crate::serde_helpers::labels_to_pairs;

@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use skald_config::yaml;
+use skald_notifications::{ChannelConfigs, validate_channels};
 use skald_secret::{Secret, omit_input};
 
-use crate::channels::{ChannelConfigs, validate_channels};
 use crate::config::{AlertmanagerConfig, WriteClientConfig};
 
 type Keys = Map<String, Value>;

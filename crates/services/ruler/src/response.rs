@@ -4,6 +4,7 @@ use serde::Serialize;
 use skald_logql::{Dialect, parse_selector_with_budget};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Limits, Result, Selector, TimeRange, Timestamp};
+use skald_notifications::{Notification, Outbox, Status};
 use skald_regex::RegexBudget;
 use skald_rpc::rules::{RuleFilter, RuleKind};
 
@@ -11,7 +12,6 @@ use crate::alerts::{Alert, Alerts};
 use crate::compiled::CompiledRule;
 use crate::group::{Group, GroupSnapshot};
 use crate::notifier::format_time;
-use crate::outbox::{Notification, Outbox, Status};
 use crate::query_client::QueryClient;
 use crate::routing::Receivers;
 use crate::rules::{Pairs, Rule};

@@ -2,17 +2,13 @@
 
 use std::sync::Arc;
 
-use skald_model::{Labels, Timestamp, rfc3339};
+use skald_model::Labels;
+use skald_notifications::{ChannelConfigs, DEFAULT_CHANNEL};
 
-use crate::channels::{ChannelConfigs, DEFAULT_CHANNEL};
 use crate::rules::Rule;
 
 /// The label of a rule that names its channel.
 const CHANNEL_LABEL: &str = "skald_channel";
-/// The annotation of a rule that mutes it until a time in RFC 3339.
-pub(crate) const MUTED_ANNOTATION: &str = "skald_muted_until";
-/// The annotation with the URL parameters of the web UI's page for an alert.
-pub(crate) const VIEW_ANNOTATION: &str = "skald_view";
 /// An alert with this label set to `true` fires constantly, to show that rules are being evaluated.
 pub(crate) const HEARTBEAT_LABEL: &str = "heartbeat";
 
@@ -77,15 +73,11 @@ impl Receivers {
     }
 }
 
-/// Returns until when `rule` is muted, if it says so. Validation rejects an invalid time.
-pub(crate) fn muted_until(rule: &Rule) -> Option<Timestamp> {
-    rfc3339::parse_saturating(rule.annotations.get(MUTED_ANNOTATION)?)
-}
-
 #[cfg(test)]
 mod tests {
+    use skald_notifications::ChannelConfig;
+
     use super::*;
-    use crate::channels::ChannelConfig;
 
     fn receivers(channels: &[&str], has_alertmanager: bool) -> Receivers {
         let channels = channels.iter().map(|name| ((*name).to_owned(), ChannelConfig::default())).collect();

@@ -1,6 +1,8 @@
 //! Rule manager: syncs all tenants' rule groups from the rule store and evaluates those this ruler owns.
 
 mod conditions;
+mod delivery;
+mod refresh;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,26 +16,28 @@ use skald_cluster::Ownership;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TenantId, TenantLimits, Timestamp};
 use skald_monitor::Feed;
+use skald_notifications::{ChannelConfigs, Channels, Dispatcher, Transport, WebUi};
 use skald_rpc::deletes::DeleteRequests;
 use skald_rpc::rules::Accounts;
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{CancellationToken, Clock, FairQueue, Tasks};
 use tokio::sync::{Notify, watch};
 
-use crate::channels::{Channels, Dispatcher, Transport, WebUi};
+use self::delivery::Outboxes;
 use crate::config::Config;
 use crate::evaluator::Evaluator;
-use crate::group::{Group, GroupContext, GroupId, GroupName, GroupRunner, GroupSnapshot, GroupsByName};
+use crate::group::{Group, GroupContext, GroupId, GroupRunner, GroupSnapshot};
 use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::notifier::Notifier;
 use crate::query_client::QueryClient;
 use crate::remote_write::RemoteWriter;
-use crate::service::UsageEstimates;
+use crate::rules::{GroupName, GroupsByName};
 use crate::state::GroupState;
 use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
 use crate::store::{AllRules, KubernetesRuleWatcher, RuleStore, limit_to_owner};
 use crate::template::ExternalConfig;
+use crate::usage::UsageEstimates;
 
 /// How often to check for group state that is due to be persisted.
 const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -190,8 +194,10 @@ impl Ruler {
         });
 
         let ruler = self.clone();
-        self.evaluations
-            .spawn_cancellable("ruler-channels", async move { Dispatcher::new(&ruler).run().await });
+        self.evaluations.spawn_cancellable("ruler-channels", async move {
+            let GroupContext { channels, clock, .. } = &ruler.context;
+            Dispatcher::new(&Outboxes(&ruler), channels, &**clock).run().await;
+        });
 
         if let Some(accounts) = self.rules.accounts.clone() {
             let ruler = self.clone();
@@ -467,12 +473,17 @@ fn group_context(
     if let Some(url) = config.configured_ui_url() {
         ui.url = ExternalConfig::new(BTreeMap::new(), url.expose()).url;
     }
-    let channels =
-        Channels::new(config, ui, limits.clone(), metrics.channels.clone(), deps.transport.clone());
+    let channels = Channels::new(
+        channel_lookup(config, limits.clone()),
+        ui,
+        metrics.channels.clone(),
+        deps.transport.clone(),
+    );
 
     GroupContext {
         ownership: deps.ownership.clone(),
         clock: clock.clone(),
+        limits: limits.clone(),
         // The queue needs no bound, because each group has at most one query outstanding. Overcommit
         // keeps one tenant's slow queries from holding back the rules of the others.
         queue: FairQueue::new(usize::MAX).with_overcommit(),
@@ -487,6 +498,22 @@ fn group_context(
         outage_tolerance: config.for_outage_tolerance,
         resend_delay: config.resend_delay,
         grace_period: config.for_grace_period,
+    }
+}
+
+/// Returns a function for a tenant's own channels, or else those of all tenants.
+fn channel_lookup(
+    config: &Config,
+    limits: Arc<dyn TenantLimits>,
+) -> impl Fn(&TenantId) -> Arc<ChannelConfigs> + use<> {
+    let defaults = Arc::new(config.all_channels());
+    move |tenant| {
+        let own = &limits.for_tenant(tenant).ruler_channels;
+        if own.is_empty() {
+            return defaults.clone();
+        }
+        // Limits are validated when they are loaded.
+        Arc::new(crate::overrides::channels(own).unwrap_or_default())
     }
 }
 

@@ -1,14 +1,16 @@
 //! Rule group definitions as they appear in rule files and API requests, with parsing and validation.
 
+mod expression;
 pub(crate) mod language;
 mod manifest;
 mod size;
+pub(crate) mod subscription;
 mod validate;
 mod yaml;
 
+pub(crate) use expression::parse_expression;
 pub(crate) use manifest::parse_spec;
 pub use manifest::{RuleDocument, parse_documents, parse_file};
-pub(crate) use validate::parse_expression;
 pub use validate::validate_groups;
 pub use yaml::{parse_group, to_yaml};
 pub(crate) use yaml::{parse_memory_bytes, parse_unvalidated_group};
@@ -17,9 +19,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_model::LabelPolicy;
+use skald_model::{LabelPolicy, Timestamp, rfc3339};
 use skald_rpc::rules::Owner;
 use xxhash_rust::xxh3::xxh3_128;
+
+/// The annotation of a rule that mutes it until a time in RFC 3339.
+const MUTED_ANNOTATION: &str = "skald_muted_until";
+
+/// Identifies a rule group within its tenant. The Prometheus API lists groups in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct GroupName {
+    pub(crate) namespace: String,
+    pub(crate) group: String,
+}
+
+impl GroupName {
+    pub(crate) fn new(namespace: &str, group: &str) -> Self {
+        Self { namespace: namespace.to_owned(), group: group.to_owned() }
+    }
+}
+
+pub(crate) type GroupsByName<T> = BTreeMap<GroupName, T>;
 
 /// Labels or annotations of a rule.
 pub type Pairs = BTreeMap<String, String>;
@@ -107,9 +127,9 @@ impl Rule {
         if self.is_alerting() { &self.alert } else { &self.record }
     }
 
-    /// Returns `true` for a subscription, which examines each line as it arrives instead of querying a range of time.
-    pub fn is_subscription(&self) -> bool {
-        crate::subscription::Mode::for_rule(self).is_some()
+    /// Returns until when the rule is muted, if it says so. Validation rejects an invalid time.
+    pub(crate) fn muted_until(&self) -> Option<Timestamp> {
+        rfc3339::parse_saturating(self.annotations.get(MUTED_ANNOTATION)?)
     }
 
     /// Returns the rule with those of its group's `labels` that it does not set itself.

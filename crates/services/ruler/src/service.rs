@@ -5,8 +5,6 @@
 //!
 //! While the store is unavailable, reads fall back to the groups that this ruler has already loaded.
 
-mod usage;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +17,16 @@ use skald_rpc::rules::{Change, GroupDocument, GroupFilter, RuleFilter};
 use skald_rpc::{Precondition, Rules};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::group::{Group, GroupName, GroupSnapshot};
+use crate::group::{Group, GroupSnapshot};
 use crate::memory::{Reservation, TenantMemory};
 use crate::response::{alert_responses, group_response, notifications_response, parse_selectors};
 use crate::ruler::{LoadedGroup, Ruler};
-use crate::rules::{RuleGroup, parse_memory_bytes, parse_unvalidated_group, to_yaml, validate_groups};
+use crate::rules::{
+    GroupName, RuleGroup, parse_memory_bytes, parse_unvalidated_group, to_yaml, validate_groups,
+};
 use crate::state::GroupState;
 use crate::store::{NamespaceRules, check_version, group_not_found, namespace_not_found};
-use usage::Usage;
-pub(crate) use usage::UsageEstimates;
+use crate::usage::Usage;
 
 /// How long a read waits for the store before it answers from what the ruler has loaded.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
 use skald_model::{Error, Labels, Timestamp};
+use skald_notifications::size::text_bytes;
+use skald_notifications::{Ledger, Outbox};
 
 use crate::alerts::{Alert, AlertOptions, Alerts};
 use crate::compiled::CompiledRule;
 use crate::evaluator::RuleOutput;
-use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes, text_bytes};
-use crate::outbox::Outbox;
+use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes};
 use crate::query_client::Sample;
-use crate::subscription::Ledger;
 
 /// Prometheus' stale marker: a special NaN that ends a series.
 pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);

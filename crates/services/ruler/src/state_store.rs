@@ -22,8 +22,8 @@ use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::group::GroupName;
 use crate::memory::{Budget, Reservation};
+use crate::rules::GroupName;
 use crate::state::{GroupState, RuleState};
 
 const STATE_PREFIX: &str = Content::AlertState.path();

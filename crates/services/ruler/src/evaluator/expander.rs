@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use skald_ingestion_rules::credentials;
 use skald_model::{Cancellation, Labels, LabelsBuilder, Result, Timestamp};
+use skald_notifications::size::pair_bytes;
 use tokio::time::Instant;
 
 use super::Meter;
 use crate::alerts::AlertCandidate;
 use crate::compiled::CompiledRule;
-use crate::memory::{ALERT_COPIES, alert_bytes, pair_bytes};
+use crate::memory::{ALERT_COPIES, alert_bytes};
 use crate::query_client::Sample;
 use crate::template::{Expansion, ExternalConfig, QueryResults, TemplateData, TemplateLabels, TemplateQuery};
 

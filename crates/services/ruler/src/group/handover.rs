@@ -11,7 +11,8 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use tokio::time::Instant;
 
-use super::{GroupName, GroupRunner};
+use super::GroupRunner;
+use crate::rules::GroupName;
 use crate::state_store::alert_save_delay;
 
 /// Allows for the time that a query and a save take.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use skald_literals::units::format_float;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, TimeRange, Timestamp};
+use skald_notifications::{Holder as _, LOSS_ANNOTATION, Notification, VIEW_ANNOTATION, without_own};
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use url::form_urlencoded;
 use xxhash_rust::xxh3::xxh3_128;
@@ -15,8 +16,7 @@ use crate::alerts::Alert;
 use crate::compiled::CompiledRule;
 use crate::evaluator::Evaluator;
 use crate::notifier::AlertUpdate;
-use crate::outbox::Notification;
-use crate::routing::{Route, VIEW_ANNOTATION, muted_until};
+use crate::routing::Route;
 use crate::rules::Pairs;
 use crate::serde_helpers::labels_to_pairs;
 use crate::state::GroupState;
@@ -27,10 +27,6 @@ const VALID_PERIODS: u32 = 4;
 /// The cost of relabeling one alert, as the number of bytes that take as long to process.
 const RELABELING_COST_BYTES: usize = 4096;
 
-/// Annotations with this prefix are for Skald, and are not sent.
-const OWN_PREFIX: &str = "skald_";
-/// The annotation that says that a rule has read a period with lost entries.
-pub(crate) const LOSS_ANNOTATION: &str = "loss_warning";
 /// A view with a longer query would not fit in a URL.
 const MAX_VIEW_BYTES: usize = 4096;
 
@@ -57,7 +53,7 @@ impl GroupRunner {
             link: alert
                 .annotations
                 .contains_key(VIEW_ANNOTATION)
-                .then(|| self.context.channels.ui.link(self.tenant(), &self.view(rule, &labels, &alert))),
+                .then(|| self.context.channels.link(self.tenant(), &self.view(rule, &labels, &alert))),
             annotations: self.annotations(rule, alert),
             labels,
         };
@@ -114,7 +110,7 @@ impl GroupRunner {
         }
 
         let has_new = !notifications.is_empty();
-        state.outbox.extend(notifications, &self.group.memory.state);
+        state.outbox.extend(notifications, &|bytes| self.group.reserve(bytes));
         has_new
     }
 
@@ -188,7 +184,7 @@ impl Group {
 impl GroupContext {
     /// Adds [`LOSS_ANNOTATION`] to `annotations` if entries in `range` may be lost.
     pub(crate) fn warn_of_losses(&self, evaluator: &Evaluator, range: TimeRange, annotations: &mut Pairs) {
-        let grace_period = self.channels.limits.for_tenant(&evaluator.tenant).creation_grace_period;
+        let grace_period = self.limits.for_tenant(&evaluator.tenant).creation_grace_period;
         let warnings = evaluator.query_client.loss_warnings(range, grace_period);
         if !warnings.is_empty() {
             annotations
@@ -208,16 +204,11 @@ pub(crate) fn notification_id(
 }
 
 pub(super) fn is_muted(rule: &CompiledRule, time: Timestamp) -> bool {
-    muted_until(&rule.rule) > Some(time)
+    rule.rule.muted_until() > Some(time)
 }
 
 fn starts_at(alert: &Alert) -> Timestamp {
     alert.fired_at.unwrap_or(alert.active_at)
-}
-
-pub(crate) fn without_own(mut annotations: Pairs) -> Pairs {
-    annotations.retain(|name, _| !name.starts_with(OWN_PREFIX));
-    annotations
 }
 
 /// Returns those of an alert's `labels` that its lines certainly have.

@@ -7,31 +7,23 @@
 //! appears, the annotations are redacted. A *watchdog* runs beside the loop to report queries that hang.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use skald_cluster::Ownership;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Kind, Labels, Result, TenantId, Timestamp};
-use skald_monitor::Feed;
-use skald_rpc::deletes::DeleteRequests;
-use skald_runtime::{Backoff, Clock, FairQueue, KeyedLogThrottle};
+use skald_notifications::is_retryable;
+use skald_runtime::Backoff;
 use tokio::time::Instant;
 
-use super::Group;
+use super::context::GroupRunner;
 use super::watchdog::Outcome;
 use crate::alerts::{Alert, AlertCandidate};
-use crate::channels::Channels;
 use crate::compiled::CompiledRule;
-use crate::evaluator::{Evaluator, RuleOutput, is_retryable};
-use crate::metrics::GroupMetrics;
-use crate::notifier::Notifier;
+use crate::evaluator::RuleOutput;
 use crate::query_client::Sample;
-use crate::remote_write::RemoteWriter;
-use crate::routing::Receivers;
 use crate::schedule::{BackfillWindow, DueEvaluation};
 use crate::state::ChargeOutcome;
-use crate::state_store::{ROUTINE_SAVE_DELAY, StateStore, alert_save_delay};
+use crate::state_store::{ROUTINE_SAVE_DELAY, alert_save_delay};
 
 /// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
@@ -50,50 +42,6 @@ const IDLE_SAVE_DELAY: Duration = Duration::from_hours(6);
 /// Other rulers show the time of the last saved evaluation.
 const SHARED_SAVE_DELAY: Duration = Duration::from_mins(5);
 const MAX_REPEATED_WORK: Duration = Duration::from_secs(3);
-
-/// Services and settings shared by all rule groups.
-#[derive(Clone)]
-pub(crate) struct GroupContext {
-    pub(crate) ownership: Ownership,
-    pub(crate) clock: Arc<dyn Clock>,
-    /// Fair queue that limits concurrent rule queries across tenants.
-    pub(crate) queue: FairQueue<TenantId>,
-    pub(crate) max_concurrent: usize,
-    pub(crate) writer: Arc<RemoteWriter>,
-    pub(crate) notifier: Arc<Notifier>,
-    pub(crate) feed: Option<Arc<Feed>>,
-    pub(crate) channels: Arc<Channels>,
-    /// Limits the warnings of alerts that reach nobody.
-    pub(crate) warning_throttle: Arc<KeyedLogThrottle>,
-    pub(crate) state_store: Arc<StateStore>,
-    pub(crate) deletes: Option<Arc<dyn DeleteRequests>>,
-    /// How far back missed evaluations are backfilled.
-    pub(crate) outage_tolerance: Duration,
-    pub(crate) resend_delay: Duration,
-    /// A new rule only looks back if its `for` duration is at least this long.
-    pub(crate) grace_period: Duration,
-}
-
-impl GroupContext {
-    pub(crate) fn feed(&self) -> Result<&Feed> {
-        self.feed.as_deref().ok_or_else(|| Error::invalid("this ruler cannot follow subscriptions"))
-    }
-
-    pub(crate) fn receivers(&self, tenant: &TenantId) -> Receivers {
-        Receivers {
-            channels: self.channels.for_tenant(tenant),
-            has_alertmanager: self.notifier.has_alertmanager(tenant),
-        }
-    }
-}
-
-/// The task that evaluates one group.
-pub(crate) struct GroupRunner {
-    pub(crate) group: Arc<Group>,
-    pub(crate) evaluator: Evaluator,
-    pub(crate) context: GroupContext,
-    pub(crate) metrics: GroupMetrics,
-}
 
 /// One evaluation of all rules of the group.
 #[derive(Default)]

@@ -7,10 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TenantId, Timestamp};
+use skald_notifications::{Notification, Status};
 use skald_rpc::health::{Condition, Fault};
 
 use super::Ruler;
-use crate::outbox::{Notification, Status};
 
 /// A refused message is not sent again, so a repair shows only with the next one. Without that, it counts for this long.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(15);

@@ -11,19 +11,19 @@ use anyhow::anyhow;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use skald_model::{Error, Kind, Labels, Result, TenantId};
+use skald_notifications::DEFAULT_CHANNEL;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{LoadedGroup, Ruler};
-use crate::channels::DEFAULT_CHANNEL;
 use crate::config::Config;
-use crate::group::{Group, GroupDefaults, GroupId, GroupName, GroupsByName};
+use crate::group::{Group, GroupDefaults, GroupId};
 use crate::memory::{Reservation, TenantMemory};
 use crate::query_client::Sample;
-use crate::rules::RuleGroup;
+use crate::rules::subscription::{BUILT_IN_NAMESPACE, built_in_group};
+use crate::rules::{GroupName, GroupsByName, RuleGroup};
 use crate::state::{GroupState, STALE_NAN};
 use crate::store::AsOf;
-use crate::subscription::{BUILT_IN_NAMESPACE, built_in_group};
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_SYNCS: usize = 8;
@@ -297,7 +297,7 @@ impl Ruler {
         // The remaining groups were deleted, so all of their series end.
         for deleted in previous.values().filter(|loaded| loaded.is_running()) {
             self.retire_group(deleted);
-            self.context.channels.report_discarded(&deleted.group);
+            self.report_discarded(&deleted.group);
             stale_series.extend(deleted.group.state.lock().stale_series(None));
         }
 

@@ -1,7 +1,8 @@
 //! Estimates the memory of a rule group before it is compiled.
 
+use skald_notifications::size::{pairs_bytes, text_bytes};
+
 use super::{Pairs, Rule, RuleGroup};
-use crate::memory::{pairs_bytes, text_bytes};
 
 /// The evaluation task and the metrics of a group.
 const GROUP_OVERHEAD_BYTES: usize = 8 << 10;

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use skald_logql::{Expr, ParseError, parse_with};
 use skald_model::label_text::is_label_name;
-use skald_model::limits::Dialect;
 
-use super::{Rule, RuleGroup};
-use crate::routing::{MUTED_ANNOTATION, muted_until};
-use crate::subscription::{ANNOTATION, Subscription};
+use super::expression::parse_expression;
+use super::subscription::ANNOTATION;
+use super::{MUTED_ANNOTATION, Rule, RuleGroup};
 use crate::template::NamedTemplate;
 
 /// Validates the rule groups of a request or file.
@@ -49,12 +47,12 @@ fn validate_rule(rule: &Rule, group: &str) -> Result<()> {
     if let Some(name) = rule.annotations.keys().find(|name| !is_label_name(name)) {
         bail!("invalid annotation name: {name}");
     }
-    if rule.annotations.contains_key(MUTED_ANNOTATION) && muted_until(rule).is_none() {
+    if rule.annotations.contains_key(MUTED_ANNOTATION) && rule.muted_until().is_none() {
         bail!("annotation \"{MUTED_ANNOTATION}\": expected a time such as 2026-01-31T12:00:00Z");
     }
     if rule.annotations.contains_key(ANNOTATION) {
         let expected = "expected `all` or `new`, in a rule with a log query and without `for`";
-        let is_valid = Subscription::for_rule(rule).is_some() && rule.hold_duration.is_none();
+        let is_valid = rule.subscription().is_some() && rule.hold_duration.is_none();
         ensure!(is_valid, "annotation \"{ANNOTATION}\": {expected}");
         let has_templates = rule.labels.values().any(|value| value.contains("{{"));
         ensure!(!has_templates, "the labels of a subscription cannot be templates");
@@ -71,19 +69,6 @@ fn validate_expression(rule: &Rule, group: &str) -> Result<()> {
         anyhow!("could not parse expression for {kind} '{name}' in group '{group}': {error}")
     })?;
     Ok(())
-}
-
-/// Parses a rule's query. It may use Skald's extensions, as translated searches do, but as in Loki, each selector needs a
-/// matcher that an empty value fails.
-///
-/// # Errors
-/// Returns a parse error with Loki's message.
-pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
-    parse_with(text, Dialect::Loki).or_else(|error| {
-        let expr = parse_with(text, Dialect::Extended).map_err(|_| error)?;
-        skald_logql::syntax::check_selectors(&expr)?;
-        Ok(expr)
-    })
 }
 
 fn validate_recording_rule(rule: &Rule) -> Result<()> {

@@ -20,8 +20,7 @@ use super::{
     AsOf, NamespaceError, NamespaceRules, RuleStore, check_version, group_not_found, namespace_not_found,
     proto,
 };
-use crate::group::{GroupName, GroupsByName};
-use crate::rules::RuleGroup;
+use crate::rules::{GroupName, GroupsByName, RuleGroup};
 
 /// In Base64, a longer name would not fit in a file name.
 const MAX_NAME_BYTES: usize = 180;

@@ -7,8 +7,7 @@ use url::Url;
 
 use super::links::{TOOLS, plain_web_page};
 use super::message::Message;
-use crate::group::LOSS_ANNOTATION;
-use crate::outbox::Notification;
+use crate::outbox::{LOSS_ANNOTATION, Notification};
 
 const MAX_TITLE_CHARS: usize = 140;
 const MAX_SUMMARY_CHARS: usize = 200;

@@ -139,7 +139,7 @@ impl Client {
             ChannelFormat::Discord => formats::discord(message).into(),
             ChannelFormat::Mattermost => formats::mattermost(message).into(),
             ChannelFormat::Ntfy => formats::ntfy(message),
-            ChannelFormat::Webhook => message.to_webhook_payload().into(),
+            ChannelFormat::Webhook => formats::webhook(message).into(),
         })
     }
 

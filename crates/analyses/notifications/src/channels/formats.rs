@@ -9,9 +9,12 @@ use skald_gotext::{
     Arguments, Budget, Call, Function, FunctionResult, Functions, Host, Meter, Parameter, Template,
     TemplateError, functions,
 };
+use skald_model::rfc3339;
 
 use super::layout::Layout;
 use super::message::Message;
+use super::slack;
+use crate::outbox::Notification;
 
 const DISCORD_CHARS: usize = 2000;
 const DISCORD_SUPPRESS_EMBEDS: u8 = 1 << 2;
@@ -39,6 +42,29 @@ impl From<Value> for Payload {
     fn from(json: Value) -> Self {
         Self { body: json.to_string().into(), ..Self::default() }
     }
+}
+
+/// Returns the JSON object with all notifications.
+pub(super) fn webhook(message: &Message) -> Value {
+    let alert = |notification: &Notification| {
+        json!({
+            "id": notification.id,
+            "name": notification.rule,
+            "fired_at": rfc3339::format(notification.fired_at),
+            "value": notification.value,
+            "labels": notification.labels,
+            "annotations": notification.annotations,
+            "link": message.link(notification),
+        })
+    };
+    json!({
+        "id": message.id,
+        "tenant": message.tenant.as_str(),
+        "channel": message.channel,
+        "text": slack::text(message),
+        "count": message.count(),
+        "alerts": message.notifications.iter().map(alert).collect::<Vec<_>>(),
+    })
 }
 
 /// See [Execute Webhook](https://discord.com/developers/docs/resources/webhook#execute-webhook).
@@ -120,7 +146,7 @@ pub(super) fn parse_template(text: &str) -> anyhow::Result<Template> {
 /// Executes a channel's template on the fields of the webhook's JSON. Its `text` is plain, and it also has a `title`.
 pub(super) fn templated(message: &Message, template: &Template) -> Result<Payload, TemplateError> {
     let layout = Layout::new(message, |layout| plain_text(layout).len() + layout.title.len() < NTFY_BYTES);
-    let mut data = message.to_webhook_payload();
+    let mut data = webhook(message);
     data["text"] = plain_text(&layout).into();
     data["title"] = layout.title.into();
 

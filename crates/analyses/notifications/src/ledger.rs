@@ -2,6 +2,8 @@
 //!
 //! Entries may be shown to it any number of times.
 
+mod schedule;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,9 +15,9 @@ use skald_monitor::{Backlog, Backlogs, Changes, Cursor, Novelty};
 use skald_runs::events::{EventKind, RunEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::occurrence::hash_stream;
-use super::schedule::Schedule;
-use super::{Mode, Occurrence};
+use self::schedule::Schedule;
+use crate::occurrence::{Occurrence, hash_stream};
+use crate::subscription::Mode;
 
 const DIGEST_PERIOD: Duration = Duration::from_mins(15);
 /// Another cause in lines this much later is another crash, and not a better diagnosis.
@@ -28,7 +30,7 @@ const MAX_REWRITE_LEAD: Duration = Duration::from_hours(24);
 /// Stands for all streams in [`Ledger::earlier_starts`].
 const ANY_STREAM: u64 = 0;
 /// The kinds, runs, schedules and streams that are remembered.
-pub(super) const CAPACITY: usize = 5000;
+pub(crate) const CAPACITY: usize = 5000;
 /// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
 /// do not hold up those of others.
 const MAX_BURST_KINDS: u32 = 200;
@@ -36,9 +38,10 @@ const MAX_WRITERS_PER_KIND: usize = 8;
 /// The memory for each of them, with the copies that a save makes.
 const ITEM_BYTES: usize = 768;
 
+/// What a subscription has read and told.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Ledger {
+pub struct Ledger {
     /// Entries are new from this timestamp on.
     since: Timestamp,
     /// When the subscription began. What arrives from then on is new at any timestamp.
@@ -90,7 +93,7 @@ pub(crate) struct Told {
     /// The time of the event.
     time: Timestamp,
     last_line: Timestamp,
-    pub(super) status: Status,
+    pub(crate) status: Status,
     signature: u64,
     /// The number of messages so far.
     sequence: u64,
@@ -98,7 +101,7 @@ pub(crate) struct Told {
     origin: Option<Timestamp>,
     /// Whether it is an incident although its status is none, because it cannot start or keeps crashing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) needs_action: bool,
+    pub(crate) needs_action: bool,
     /// A hash of the platform's identity of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     platform_id: Option<u64>,
@@ -111,15 +114,16 @@ pub(crate) struct Told {
 
 /// Finds the entries of a notification again.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Reference {
-    pub(crate) kind: u64,
+pub struct Reference {
+    /// A hash of the kind of line, or of the run.
+    pub kind: u64,
     pub(crate) first: Timestamp,
     /// The time of the entry that is shown.
-    pub(crate) last: Timestamp,
-    /// See [`Occurrence::line`].
+    pub last: Timestamp,
+    /// See `Occurrence::line`.
     #[serde(default)]
     pub(crate) line: u64,
-    /// See [`Occurrence::has_more_lines`].
+    /// See `Occurrence::has_more_lines`.
     #[serde(default)]
     pub(crate) has_more_lines: bool,
     pub(crate) count: u64,
@@ -153,7 +157,8 @@ pub(crate) enum News {
 }
 
 impl Ledger {
-    pub(crate) fn new(since: Timestamp, opened_at: Timestamp) -> Self {
+    /// Starts a ledger at `opened_at`, for which entries are new from the timestamp `since` on.
+    pub fn new(since: Timestamp, opened_at: Timestamp) -> Self {
         Self { since, opened_at, cursor: Cursor::new(since), ..Self::default() }
     }
 
@@ -199,7 +204,7 @@ impl Ledger {
     }
 
     /// Makes the next line of a kind news again. The earlier ones stay known, because they can be read again.
-    pub(crate) fn forget(&mut self, kind: u64) {
+    pub fn forget(&mut self, kind: u64) {
         self.kinds.entry(kind).and_modify(|kind| kind.is_untold = true);
     }
 
@@ -427,7 +432,7 @@ impl Ledger {
     }
 
     /// Takes back a notification whose entry is gone. What remains of its kind is read again, and is then news.
-    pub(crate) fn withdraw(&mut self, reference: &Reference, now: Timestamp) {
+    pub fn withdraw(&mut self, reference: &Reference, now: Timestamp) {
         if matches!(reference.news, News::Late { .. }) {
             return;
         }
@@ -447,7 +452,8 @@ impl Ledger {
         self.backlogs.get_mut(Novelty::News).add(range);
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
+    /// Returns its size, with the copies that a save makes.
+    pub fn memory_bytes(&self) -> usize {
         let causes: usize = self.schedules.values().map(Schedule::cause_count).sum();
         ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.earlier_starts.len() + 2 * causes)
     }
@@ -513,7 +519,8 @@ impl Reference {
         self.count += 1;
     }
 
-    pub(crate) fn times(&self) -> TimeRange {
+    /// Returns the times of its entries.
+    pub fn times(&self) -> TimeRange {
         TimeRange::inclusive(self.first, self.last)
     }
 

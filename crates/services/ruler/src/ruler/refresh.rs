@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange, Timestamp};
+use skald_notifications::{
+    Notification, Renderer, VIEW_ANNOTATION, is_retryable, predates_delete, without_own,
+};
 
-use crate::alerts::{AlertCandidate, predates_delete};
-use crate::evaluator::{RuleOutput, is_retryable};
-use crate::group::{Group, notification_id, without_own};
-use crate::outbox::Notification;
-use crate::ruler::Ruler;
+use super::Ruler;
+use crate::alerts::AlertCandidate;
+use crate::evaluator::RuleOutput;
+use crate::group::{Group, notification_id};
 use crate::serde_helpers::labels_to_pairs;
-use crate::subscription::render::Renderer;
 
 /// The evaluations that are repeated for one message. The notifications of further ones lose their text.
 const MAX_EVALUATIONS: usize = 20;
@@ -37,7 +38,7 @@ pub(super) async fn refresh(
     for rule in group.rules.iter().filter(|rule| !rule.is_suspended) {
         let Some(subscription) = &rule.subscription else { continue };
         let analyzer = ruler.context.feed()?.analyzer(&group.id.tenant, group.definition.policy.clone())?;
-        let mut renderer = Renderer::new(analyzer, &rule.rule, subscription);
+        let mut renderer = Renderer::new(analyzer, subscription);
 
         let is_own =
             |notification: &mut Notification| notification.rule == rule.rule.alert || is_orphan(notification);
@@ -139,8 +140,7 @@ async fn expand_again(
                     redacted.iter_mut().find(|(notification, _)| notification.id == id)
                 {
                     // Unless the rule names a page, the link has only the labels.
-                    notification.view =
-                        annotations.get(crate::routing::VIEW_ANNOTATION).unwrap_or(view).clone();
+                    notification.view = annotations.get(VIEW_ANNOTATION).unwrap_or(view).clone();
                     notification.labels = labels_to_pairs(&labels);
                     notification.annotations = without_own(annotations);
                 }

@@ -1,13 +1,11 @@
 //! A message: the notifications that go to a channel in one request.
 
-use serde_json::{Value, json};
 use skald_model::time::SECOND;
-use skald_model::{TenantId, Timestamp, rfc3339};
+use skald_model::{TenantId, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{WebUi, slack};
-use crate::outbox::{Notification, Status};
-use crate::rules::Pairs;
+use super::links::WebUi;
+use crate::outbox::{Notification, Pairs, Status};
 
 /// What a channel gets in one request.
 #[derive(Debug)]
@@ -72,27 +70,5 @@ impl Message {
     /// Returns the URL of the page that shows what `notification` is about.
     pub(super) fn link(&self, notification: &Notification) -> String {
         self.ui.link(&self.tenant, &notification.view)
-    }
-
-    pub(super) fn to_webhook_payload(&self) -> Value {
-        let alert = |notification: &Notification| {
-            json!({
-                "id": notification.id,
-                "name": notification.rule,
-                "fired_at": rfc3339::format(notification.fired_at),
-                "value": notification.value,
-                "labels": notification.labels,
-                "annotations": notification.annotations,
-                "link": self.link(notification),
-            })
-        };
-        json!({
-            "id": self.id,
-            "tenant": self.tenant.as_str(),
-            "channel": self.channel,
-            "text": slack::text(self),
-            "count": self.count(),
-            "alerts": self.notifications.iter().map(alert).collect::<Vec<_>>(),
-        })
     }
 }

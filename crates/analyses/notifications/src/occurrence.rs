@@ -10,7 +10,7 @@ use skald_records::origin::{INSTANCE, Origin, Part};
 use skald_runs::events::RunEvent;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Subscription;
+use crate::subscription::Subscription;
 
 /// The lines among which a precedent is looked for, and the words that select them.
 const PRECEDENT_LINES: usize = 500;
@@ -94,7 +94,7 @@ impl Occurrence {
 }
 
 /// Returns a hash that tells `entry` from the others of its time. That of an event is its kind, which stays if the event is written again.
-pub(super) fn entry_key(entry: &LogEntry) -> u64 {
+pub(crate) fn entry_key(entry: &LogEntry) -> u64 {
     parse_event(entry).map_or_else(|| line_key(entry), |event| run_key(&event))
 }
 
@@ -117,7 +117,7 @@ fn line_key(entry: &LogEntry) -> u64 {
     xxh3_64(format!("{:?}", (entry.stream, entry.identity)).as_bytes())
 }
 
-pub(super) fn hash_stream(labels: &Labels) -> u64 {
+pub(crate) fn hash_stream(labels: &Labels) -> u64 {
     xxh3_64(labels.as_ref().packed())
 }
 

@@ -1,27 +1,22 @@
-//! Collects the pending notifications of the groups that this ruler evaluates, and delivers them.
+//! Collects the pending notifications of all outboxes, and delivers them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use skald_model::TenantId;
-use skald_model::time::TimestampExt as _;
-use skald_runtime::KeyedLogThrottle;
+use skald_runtime::{Clock, KeyedLogThrottle};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::client::{Client, Failure, Remedy};
 use super::message::Message;
 use super::pace::{Destinations, Pace};
-use super::refresh::refresh;
 use super::suspects::{Ids, Suspects};
-use super::{ALERTMANAGER_CHANNEL, ChannelId};
-use crate::group::Group;
-use crate::notifier::AlertUpdate;
-use crate::outbox::{Notification, Outcome, Status};
-use crate::ruler::Ruler;
-use crate::serde_helpers::pairs_to_labels;
+use super::{ChannelId, Channels, formats};
+use crate::outbox::{ALERTMANAGER_CHANNEL, Notification, Outbox, Outcome, Status};
 
 /// How often the outboxes are checked. Slack accepts one message per second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,20 +24,62 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_MESSAGE_BYTES: usize = 800 << 10;
 /// Each channel has at most one request in flight, and all of them together this many.
 const MAX_CONCURRENT_MESSAGES: usize = 32;
-/// Longer than the default `group_interval` of Alertmanager.
-const ALERT_DURATION: Duration = Duration::from_mins(10);
-const DELETES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Has an outbox.
+pub trait Holder: Send + Sync {
+    /// Returns whose it is.
+    fn tenant(&self) -> &TenantId;
+
+    /// Returns `true` if others go first when they tell a channel of the same event.
+    fn is_fallback(&self) -> bool;
+
+    /// Locks the outbox.
+    fn outbox(&self) -> impl DerefMut<Target = Outbox>;
+
+    /// See [`Reserve`](crate::Reserve).
+    fn reserve(&self, bytes: usize) -> bool;
+}
+
+/// The service whose notifications a [`Dispatcher`] delivers.
+pub trait Host: Sync {
+    /// What has one of its outboxes.
+    type Holder: Holder;
+
+    /// Returns those with notifications that this member is to send, of one tenant or of all.
+    fn holders(&self, only: Option<&TenantId>) -> Vec<Arc<Self::Holder>>;
+
+    /// Returns the notifications of `batches` as they may be sent now. Readers of the tenant may see the message of an error.
+    fn refresh(
+        &self,
+        tenant: &TenantId,
+        batches: Vec<Batch<Self::Holder>>,
+    ) -> impl Future<Output = skald_model::Result<Vec<Notification>>> + Send;
+
+    /// Sends `notifications` to the tenant's Alertmanagers.
+    fn send_alerts(
+        &self,
+        tenant: &TenantId,
+        notifications: Vec<Notification>,
+    ) -> impl Future<Output = anyhow::Result<()>> + Send;
+
+    /// Applies the outcome of a message to the tenant's outboxes as they are now, and has them saved.
+    fn record(&self, tenant: &TenantId, ids: &BTreeSet<String>, outcome: &Outcome<'_>);
+}
 
 /// The task that sends the messages of all channels.
-pub(crate) struct Dispatcher<'a> {
-    ruler: &'a Ruler,
+pub struct Dispatcher<'a, H> {
+    host: &'a H,
+    channels: &'a Channels,
+    clock: &'a dyn Clock,
     throttle: KeyedLogThrottle,
 }
 
-/// The notifications of one group in a message.
-struct Batch {
-    group: Arc<Group>,
-    notifications: Vec<Notification>,
+/// The notifications of one outbox in a message.
+pub struct Batch<T> {
+    /// What has the outbox.
+    pub holder: Arc<T>,
+    /// Copies of its notifications.
+    pub notifications: Vec<Notification>,
 }
 
 /// The result of one attempt to send a message.
@@ -52,13 +89,14 @@ struct Attempt {
     result: Result<(), Failure>,
 }
 
-impl<'a> Dispatcher<'a> {
-    pub(crate) fn new(ruler: &'a Ruler) -> Self {
-        Self { ruler, throttle: KeyedLogThrottle::default() }
+impl<'a, H: Host> Dispatcher<'a, H> {
+    /// Creates a dispatcher, which is idle until [`Self::run`].
+    pub fn new(host: &'a H, channels: &'a Channels, clock: &'a dyn Clock) -> Self {
+        Self { host, channels, clock, throttle: KeyedLogThrottle::default() }
     }
 
     /// Delivers notifications until the future is dropped. An interrupted message is sent again later.
-    pub(crate) async fn run(&self) {
+    pub async fn run(&self) {
         let mut paces = HashMap::<ChannelId, Pace>::new();
         let mut suspects = HashMap::<ChannelId, Suspects>::new();
         let mut destinations = Destinations::default();
@@ -115,20 +153,20 @@ impl<'a> Dispatcher<'a> {
 
     /// Expires old notifications, and returns the channels for which some are pending.
     fn waiting_channels(&self) -> Vec<ChannelId> {
-        let metrics = &self.ruler.context.channels.metrics;
-        let now = self.ruler.context.clock.now();
+        let metrics = &self.channels.metrics;
+        let now = self.clock.now();
         let mut pending = BTreeMap::<ChannelId, u64>::new();
 
-        for group in self.ruler.groups_with_notifications(None) {
-            let tenant = &group.id.tenant;
-            let mut state = group.state.lock();
-            for Notification { channel, rule, .. } in state.outbox.expire(now) {
+        for holder in self.host.holders(None) {
+            let tenant = holder.tenant();
+            let mut outbox = holder.outbox();
+            for Notification { channel, rule, .. } in outbox.expire(now, &|bytes| holder.reserve(bytes)) {
                 metrics.dropped.with_label_values(&[&channel, tenant.as_str()]).inc();
                 if self.throttle.record(tenant).is_some() {
                     tracing::error!(%tenant, channel, rule, "giving up on a notification");
                 }
             }
-            for notification in state.outbox.pending() {
+            for notification in outbox.pending() {
                 let id = ChannelId { tenant: tenant.clone(), name: notification.channel.clone() };
                 *pending.entry(id).or_default() += notification.count();
             }
@@ -143,9 +181,8 @@ impl<'a> Dispatcher<'a> {
 
     fn waiting_ids(&self, channel: &ChannelId) -> Ids {
         let mut ids = Ids::new();
-        for group in self.ruler.groups_with_notifications(Some(&channel.tenant)) {
-            let state = group.state.lock();
-            ids.extend(state.outbox.backlog(&channel.name).map(|notification| notification.id.clone()));
+        for holder in self.host.holders(Some(&channel.tenant)) {
+            ids.extend(holder.outbox().backlog(&channel.name).map(|notification| notification.id.clone()));
         }
         ids
     }
@@ -161,9 +198,9 @@ impl<'a> Dispatcher<'a> {
             .collect();
         let rules: BTreeSet<_> =
             batches.iter().flat_map(|batch| &batch.notifications).map(|own| own.rule.clone()).collect();
-        self.record(&channel.tenant, &ids, &Outcome::Attempting);
+        self.host.record(&channel.tenant, &ids, &Outcome::Attempting);
 
-        let result = match Box::pin(self.refresh(&channel.tenant, batches)).await {
+        let result = match Box::pin(self.host.refresh(&channel.tenant, batches)).await {
             Ok(notifications) if notifications.is_empty() => {
                 return Attempt { channel, ids: Ids::new(), result: Ok(()) };
             }
@@ -172,7 +209,7 @@ impl<'a> Dispatcher<'a> {
                 ids = notifications.iter().map(|notification| notification.id.clone()).collect();
                 self.send(&channel, notifications).await
             }
-            Err(failure) => Err(failure),
+            Err(error) => Err(Failure::transient(error.message)),
         };
         self.report(&channel, ids.len(), &result);
         let outcome = match &result {
@@ -184,7 +221,7 @@ impl<'a> Dispatcher<'a> {
             }
             Err(failure) => Outcome::Postponed(&failure.message),
         };
-        self.record(&channel.tenant, &ids, &outcome);
+        self.host.record(&channel.tenant, &ids, &outcome);
         self.drop_duplicates(&channel.tenant);
         Attempt { channel, ids, result }
     }
@@ -193,24 +230,24 @@ impl<'a> Dispatcher<'a> {
     fn drop_duplicates(&self, tenant: &TenantId) {
         let mut told = BTreeSet::new();
         let mut waiting = Vec::new();
-        for group in self.ruler.groups_with_notifications(Some(tenant)) {
-            let outbox = &group.state.lock().outbox;
+        for holder in self.host.holders(Some(tenant)) {
+            let outbox = holder.outbox();
             told.extend(outbox.told_events());
             waiting
                 .extend(outbox.pending().flat_map(|own| own.event_keys().map(|key| (key, own.id.clone()))));
         }
 
         let duplicates = waiting.into_iter().filter(|(key, _)| told.contains(key)).map(|(_, id)| id);
-        self.record(tenant, &duplicates.collect(), &Outcome::Sent);
+        self.host.record(tenant, &duplicates.collect(), &Outcome::Sent);
     }
 
     /// Returns the notifications of the channel's next message. A message that may have arrived already is repeated
     /// as it was, so that it keeps its ID.
-    fn next_notifications(&self, channel: &ChannelId, eligible: &Ids) -> Vec<Batch> {
-        // The storm of one group must not hold up the others.
-        let mut groups = self.ruler.groups_with_notifications(Some(&channel.tenant));
-        groups.sort_by_cached_key(|group| {
-            (group.state.lock().outbox.backlog(&channel.name).count(), group.id.is_built_in())
+    fn next_notifications(&self, channel: &ChannelId, eligible: &Ids) -> Vec<Batch<H::Holder>> {
+        // The storm of one outbox must not hold up the others.
+        let mut holders = self.host.holders(Some(&channel.tenant));
+        holders.sort_by_cached_key(|holder| {
+            (holder.outbox().backlog(&channel.name).count(), holder.is_fallback())
         });
 
         for status in [Status::Retrying, Status::Pending] {
@@ -218,9 +255,9 @@ impl<'a> Dispatcher<'a> {
             let mut bytes = 0;
             // A duplicate keeps waiting, in case that the receiver refuses the other.
             let mut events = BTreeSet::new();
-            for group in &groups {
+            for holder in &holders {
                 let mut notifications = Vec::new();
-                for notification in group.state.lock().outbox.backlog(&channel.name) {
+                for notification in holder.outbox().backlog(&channel.name) {
                     if eligible.contains(&notification.id)
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
@@ -231,7 +268,7 @@ impl<'a> Dispatcher<'a> {
                     }
                 }
                 if !notifications.is_empty() {
-                    batches.push(Batch { group: group.clone(), notifications });
+                    batches.push(Batch { holder: holder.clone(), notifications });
                 }
             }
             if !batches.is_empty() {
@@ -241,44 +278,21 @@ impl<'a> Dispatcher<'a> {
         Vec::new()
     }
 
-    async fn refresh(&self, tenant: &TenantId, batches: Vec<Batch>) -> Result<Vec<Notification>, Failure> {
-        let mut latest_delete = None;
-        if let Some(deletes) = &self.ruler.context.deletes {
-            let Ok(Ok(latest)) =
-                tokio::time::timeout(DELETES_TIMEOUT, deletes.latest_created_at(tenant)).await
-            else {
-                return Err(Failure::transient("waiting for the object store, to check for delete requests"));
-            };
-            latest_delete = latest;
-        }
-
-        let mut all = Vec::new();
-        for Batch { group, notifications } in batches {
-            let refreshed = refresh(self.ruler, &group, notifications, latest_delete).await;
-            all.extend(refreshed.map_err(|error| {
-                Failure::transient(format!("waiting to read its lines: {}", error.message))
-            })?);
-        }
-        Ok(all)
-    }
-
     /// Returns a hash of where the messages of a channel go. Tenants may share that.
     fn destination(&self, id: &ChannelId) -> u64 {
-        let text = match self.ruler.context.channels.for_tenant(&id.tenant).get(&id.name) {
+        let text = match self.channels.for_tenant(&id.tenant).get(&id.name) {
             Some(config) => format!("{}{}", config.url.expose(), config.url_file.display()),
             None => format!("{id:?}"),
         };
         xxhash_rust::xxh3::xxh3_64(text.as_bytes())
     }
 
-    /// Sends each incident as an alert that soon resolves by itself.
     async fn send_to_alertmanager(
         &self,
         tenant: &TenantId,
-        notifications: Vec<Notification>,
+        mut notifications: Vec<Notification>,
     ) -> Result<(), Failure> {
-        let context = &self.ruler.context;
-        let to_alert = |mut notification: Notification| {
+        for notification in &mut notifications {
             if notification.is_good_news {
                 notification.set_labels(&[("severity", "info")]);
             }
@@ -288,22 +302,11 @@ impl<'a> Dispatcher<'a> {
                     format!("{} further notifications did not fit into the backlog", notification.omitted),
                 );
             }
-            notification.labels.insert("notification".to_owned(), notification.id);
-            AlertUpdate {
-                labels: pairs_to_labels(&notification.labels),
-                annotations: notification.annotations,
-                starts_at: notification.fired_at,
-                ends_at: context.clock.now().plus(ALERT_DURATION),
-                is_resolved: false,
-                query: Arc::default(),
-                trigger_range: None,
-                link: Some(context.channels.ui.link(tenant, &notification.view)),
-            }
-        };
+            notification.labels.insert("notification".to_owned(), notification.id.clone());
+        }
 
         let count = notifications.len();
-        let alerts = notifications.into_iter().map(to_alert).collect();
-        context.notifier.deliver(tenant, alerts).await.map_err(|error| {
+        self.host.send_alerts(tenant, notifications).await.map_err(|error| {
             let status = error.downcast_ref().and_then(skald_http_client::Error::status);
             Failure {
                 message: "no Alertmanager has accepted it".to_owned(),
@@ -315,10 +318,10 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn send(&self, id: &ChannelId, notifications: Vec<Notification>) -> Result<(), Failure> {
-        let channels = &self.ruler.context.channels;
+        let channels = self.channels;
         if let Some(transport) = &channels.transport {
             let message = Message::new(&id.tenant, &id.name, notifications, &channels.ui);
-            let is_delivered = transport(message.to_webhook_payload()).await;
+            let is_delivered = transport(formats::webhook(&message)).await;
             return is_delivered.then_some(()).ok_or_else(|| Failure::transient("the transport has failed"));
         }
         if id.name == ALERTMANAGER_CHANNEL {
@@ -333,24 +336,8 @@ impl<'a> Dispatcher<'a> {
         Client::new(config).await?.send(&message).await
     }
 
-    /// Updates the groups as they are now. They may have been edited during the request.
-    fn record(&self, tenant: &TenantId, ids: &Ids, outcome: &Outcome<'_>) {
-        let now = self.ruler.context.clock.now();
-        let mut has_changed = false;
-        for loaded in self.ruler.tenant_groups(tenant).values() {
-            let mut state = loaded.group.state.lock();
-            if matches!(outcome, Outcome::Refused(_)) {
-                state.forget_kinds(ids);
-            }
-            has_changed |= state.outbox.record(ids, outcome, now);
-        }
-        if has_changed {
-            self.ruler.context.state_store.mark_changed(tenant);
-        }
-    }
-
     fn report(&self, id: &ChannelId, notifications: usize, result: &Result<(), Failure>) {
-        let metrics = &self.ruler.context.channels.metrics;
+        let metrics = &self.channels.metrics;
         let labels = [id.name.as_str(), id.tenant.as_str()];
         let Err(failure) = result else { return metrics.messages.with_label_values(&labels).inc() };
 

@@ -10,8 +10,7 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Reference;
-use super::ledger::News;
+use super::{News, Reference};
 
 /// The time from the first message of a cause to its first digest. It doubles with each digest.
 const FIRST_PERIOD: Duration = Duration::from_hours(1);

@@ -18,9 +18,9 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 
 /// What the rule groups of a tenant count against its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Usage {
-    pub(super) groups: usize,
-    pub(super) bytes: usize,
+pub(crate) struct Usage {
+    pub(crate) groups: usize,
+    pub(crate) bytes: usize,
 }
 
 /// The estimates of the tenants that have recently uploaded a group.
@@ -34,7 +34,7 @@ struct Estimate {
 
 impl UsageEstimates {
     /// Counts the upload of a group of `bytes`. Returns the new estimate, or `None` without a recent listing.
-    pub(super) fn add(&self, tenant: &TenantId, bytes: usize) -> Option<Usage> {
+    pub(crate) fn add(&self, tenant: &TenantId, bytes: usize) -> Option<Usage> {
         let mut estimates = self.0.lock();
         let estimate = estimates.get_mut(tenant).filter(|estimate| estimate.is_recent())?;
         estimate.usage.groups += MARGIN;
@@ -43,7 +43,7 @@ impl UsageEstimates {
     }
 
     /// Starts the tenant's estimate anew, with the `usage` that a listing has shown.
-    pub(super) fn reset(&self, tenant: &TenantId, usage: Usage) {
+    pub(crate) fn reset(&self, tenant: &TenantId, usage: Usage) {
         let mut estimates = self.0.lock();
         estimates.retain(|_, estimate| estimate.is_recent());
         estimates.insert(tenant.clone(), Estimate { usage, listed_at: Instant::now() });

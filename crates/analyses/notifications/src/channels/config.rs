@@ -9,9 +9,10 @@ use skald_http_client::settings::{TlsConfig, parse_headers};
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
-use super::ChannelConfigs;
-
 const MAX_NAME_BYTES: usize = 64;
+
+/// The channels of a tenant, by name.
+pub type ChannelConfigs = BTreeMap<String, ChannelConfig>;
 
 /// Settings of one channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -83,7 +84,7 @@ impl ChannelFormat {
 ///
 /// # Errors
 /// Returns the first invalid setting. The error does not quote a URL.
-pub(crate) fn validate_channels(channels: &ChannelConfigs) -> anyhow::Result<()> {
+pub fn validate_channels(channels: &ChannelConfigs) -> anyhow::Result<()> {
     for (name, config) in channels {
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
         ensure!(

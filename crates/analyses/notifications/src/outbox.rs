@@ -1,9 +1,9 @@
-//! The outbox of a rule group. A *notification* tells a channel that one alert has begun to fire, or that a subscription has news.
+//! A *notification* tells a channel that one alert has begun to fire, or that a subscription has news. It waits in an *outbox*.
 //!
-//! The outbox is part of the group's state, so it is saved together with the evaluation that filled it. After a crash, a
-//! ruler either finds a notification there, or repeats that evaluation and arrives at the same one, with the same ID.
+//! An outbox is saved together with the evaluation that filled it. After a crash, a ruler either finds a notification there, or
+//! repeats that evaluation and arrives at the same one, with the same ID.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,12 +12,19 @@ use skald_model::text::truncated;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp, ansi};
 
-use crate::alerts::predates_delete;
-use crate::channels::ALERTMANAGER_CHANNEL;
-use crate::memory::{Account, Reservation, pairs_bytes, text_bytes};
-use crate::rules::Pairs;
-use crate::subscription::Reference;
+use crate::ledger::Reference;
+use crate::size::{pairs_bytes, text_bytes};
 
+/// Annotations with this prefix are for Skald, and are not sent.
+const OWN_PREFIX: &str = "skald_";
+/// The annotation that says that a rule has read a period with lost entries.
+pub const LOSS_ANNOTATION: &str = "loss_warning";
+/// The annotation with the URL parameters of the web UI's page for an alert.
+pub const VIEW_ANNOTATION: &str = "skald_view";
+/// Stands for the Alertmanagers in the notifications of subscriptions. No configured channel can have this name.
+pub const ALERTMANAGER_CHANNEL: &str = "(Alertmanager)";
+/// Allows for query frontends that see the commit of a delete request later than the ruler.
+const DELETE_VISIBILITY_MARGIN: Duration = Duration::from_secs(1);
 /// Delivery is attempted for this long. No notification quotes logs any longer, because they may have expired.
 const MAX_AGE: Duration = Duration::from_hours(24);
 /// How long and how many finished notifications are kept for the Alerts page.
@@ -38,69 +45,85 @@ const RENDERED_BYTES: usize = 768;
 /// A notification is in the outbox, in a message and its request, and in the state that is being saved or listed.
 const COPIES: usize = 5;
 
-/// The notifications of one group, the oldest first.
+/// Labels or annotations.
+pub(crate) type Pairs = BTreeMap<String, String>;
+
+/// Sets the memory that is reserved for an outbox to this many bytes. Returns `false`, and changes nothing, if they do not fit.
+pub type Reserve<'a> = dyn Fn(usize) -> bool + Sync + 'a;
+
+/// Waiting and recent notifications, the oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Outbox {
-    /// The [scope](crate::rules::RuleGroup::scope) in which the notifications were made.
+pub struct Outbox {
+    /// The [scope](Self::set_scope) in which the notifications were made.
     #[serde(skip_serializing_if = "String::is_empty")]
     scope: String,
     notifications: Vec<Notification>,
     /// The [event keys](Notification::event_keys) of the notifications that were sent, and when, the oldest first.
     #[serde(skip_serializing_if = "VecDeque::is_empty")]
     told_events: VecDeque<(u64, Timestamp)>,
-    #[serde(skip)]
-    memory: Option<Reservation>,
 }
 
+/// What a channel is told of one alert, or of one piece of news.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Notification {
-    /// A hash of the group, the alert's labels and `fired_at`.
-    pub(crate) id: String,
-    pub(crate) rule: String,
-    pub(crate) channel: String,
-    pub(crate) fired_at: Timestamp,
-    pub(crate) value: String,
-    pub(crate) labels: Pairs,
-    pub(crate) annotations: Pairs,
+pub struct Notification {
+    /// A hash of what it is about. Whichever ruler makes it, it is the same.
+    pub id: String,
+    /// The name of the alert or the subscription.
+    pub rule: String,
+    /// The name of its channel.
+    pub channel: String,
+    /// When the alert began to fire, or the news was found.
+    pub fired_at: Timestamp,
+    /// The value of the alert, or the number of occurrences.
+    pub value: String,
+    /// Empty once its details were removed.
+    pub labels: Pairs,
+    /// Its text, such as `summary`, `description` and `lines`.
+    pub annotations: Pairs,
     /// The URL parameters of the page that shows the cause, or empty.
-    pub(crate) view: String,
-    /// See [`Alert::last_seen_at`](crate::alerts::Alert::last_seen_at).
-    pub(crate) expanded_at: Timestamp,
-    /// See [`Alert::known_delete`](crate::alerts::Alert::known_delete).
-    pub(crate) known_delete: Option<Timestamp>,
+    pub view: String,
+    /// When its text was made.
+    pub expanded_at: Timestamp,
+    /// When the tenant's newest delete request was created, as known before its text was made.
+    pub known_delete: Option<Timestamp>,
     /// For a subscription, the entries from which each attempt renders the text.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) reference: Option<Reference>,
+    pub reference: Option<Reference>,
     /// The times of the lines that it draws on, if its reference does not say.
     #[serde(skip)]
-    pub(crate) sources: Option<TimeRange>,
+    pub sources: Option<TimeRange>,
     /// A message shows the notifications with the same cause as one.
     #[serde(skip)]
-    pub(crate) cause: String,
+    pub cause: String,
+    /// Whether it needs no action.
     #[serde(skip)]
-    pub(crate) is_good_news: bool,
+    pub is_good_news: bool,
     /// A page that the operator has named for its cause, or empty.
     #[serde(skip)]
-    pub(crate) help_link: String,
+    pub help_link: String,
     /// The number of later alerts for which the outbox had no room.
-    pub(crate) omitted: u64,
+    pub omitted: u64,
 
-    pub(crate) status: Status,
+    /// How far its delivery has got.
+    pub status: Status,
     /// Why the last attempt failed.
-    pub(crate) error: String,
+    pub error: String,
     /// When it was sent or given up.
-    pub(crate) finished_at: Option<Timestamp>,
+    pub finished_at: Option<Timestamp>,
 }
 
+/// How far the delivery of a notification has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Status {
+pub enum Status {
+    /// No request has had it yet.
     #[default]
     Pending,
     /// It has been part of a request that may have failed.
     Retrying,
+    /// The receiver has accepted it.
     Sent,
     /// The receiver refused it, or it expired.
     Failed,
@@ -118,23 +141,30 @@ pub(crate) enum Room {
 
 /// What has become of a message. The texts say why it was not delivered.
 #[derive(Debug)]
-pub(crate) enum Outcome<'a> {
+pub enum Outcome<'a> {
+    /// It is about to be sent.
     Attempting,
+    /// The receiver has accepted it.
     Sent,
+    /// It is tried again later.
     Postponed(&'a str),
+    /// It is given up.
     Refused(&'a str),
 }
 
 impl Outbox {
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns `true` if it has no notification, waiting or finished.
+    pub fn is_empty(&self) -> bool {
         self.notifications.is_empty()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Notification> {
+    /// Returns all notifications.
+    pub fn iter(&self) -> impl Iterator<Item = &Notification> {
         self.notifications.iter()
     }
 
-    pub(crate) fn pending(&self) -> impl Iterator<Item = &Notification> {
+    /// Returns the notifications that wait.
+    pub fn pending(&self) -> impl Iterator<Item = &Notification> {
         self.iter().filter(|notification| notification.finished_at.is_none())
     }
 
@@ -146,7 +176,7 @@ impl Outbox {
 
     /// Returns a notification of `rule` that waits after a failed attempt, or else one that was given up, unless its channel has
     /// received a later one of that rule.
-    pub(crate) fn last_failure(&self, rule: &str) -> Option<&Notification> {
+    pub fn last_failure(&self, rule: &str) -> Option<&Notification> {
         let mut channels = BTreeSet::new();
         let finished =
             self.notifications.iter().rev().filter(|own| own.rule == rule && own.finished_at.is_some());
@@ -160,8 +190,9 @@ impl Outbox {
         self.told_events.iter().map(|(key, _)| *key)
     }
 
-    /// Forgets all but the waiting references if they were made in another scope, because they may quote streams that are now hidden.
-    pub(crate) fn set_scope(&mut self, scope: String) {
+    /// Forgets all but the waiting references if they were made in another *scope*, a text that stands for the streams that may be read.
+    /// They may quote streams that are now hidden.
+    pub fn set_scope(&mut self, scope: String) {
         if self.scope != scope {
             self.scope = scope;
             self.notifications.retain(|notification| {
@@ -174,14 +205,13 @@ impl Outbox {
     }
 
     /// Adds `notifications`. Those for which there is no room are added to the count of an earlier one.
-    pub(crate) fn extend(&mut self, notifications: Vec<Notification>, account: &Account) {
-        let memory = self.memory.get_or_insert_with(|| account.reservation()).clone();
+    pub fn extend(&mut self, notifications: Vec<Notification>, reserve: &Reserve<'_>) {
         let mut bytes = self.memory_bytes();
 
         for mut notification in notifications {
             notification.sanitize();
             let needed = bytes + COPIES * notification.payload_bytes();
-            if self.backlog(&notification.channel).count() >= MAX_PENDING || memory.grow_to(needed).is_err() {
+            if self.backlog(&notification.channel).count() >= MAX_PENDING || !reserve(needed) {
                 if let Some(earlier) =
                     self.notifications.iter_mut().rfind(|earlier| earlier.can_count(&notification))
                 {
@@ -197,8 +227,8 @@ impl Outbox {
     }
 
     /// Returns the room of `channel`. While memory is short, a backlog takes more only when it is empty.
-    pub(crate) fn room(&mut self, channel: &str, account: &Account) -> Room {
-        let fits = self.charge(account);
+    pub(crate) fn room(&self, channel: &str, reserve: &Reserve<'_>) -> Room {
+        let fits = self.charge(reserve);
 
         let mut backlog = self.backlog(channel);
         if backlog.clone().count() < if fits { MAX_SUBSCRIBED } else { 1 } {
@@ -222,7 +252,7 @@ impl Outbox {
     }
 
     /// Keeps what the Alerts page shows of a notification that was `rendered`.
-    pub(crate) fn set_summary(&mut self, rendered: &Notification) {
+    pub fn set_summary(&mut self, rendered: &Notification) {
         if let Some(own) = self.notifications.iter_mut().rfind(|own| own.id == rendered.id) {
             own.set_labels(&[("alertname", &rendered.rule)]);
             own.annotate("summary", rendered.summary());
@@ -232,18 +262,18 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn remove(&mut self, id: &str) {
+    /// Removes the notification `id`.
+    pub fn remove(&mut self, id: &str) {
         self.notifications.retain(|notification| notification.id != id);
     }
 
     /// Reserves the memory of the outbox, and returns whether it fits. It is kept even if it does not, because it is bounded.
-    pub(crate) fn charge(&mut self, account: &Account) -> bool {
-        let bytes = self.memory_bytes();
-        self.memory.get_or_insert_with(|| account.reservation()).resize(bytes).is_ok()
+    pub fn charge(&self, reserve: &Reserve<'_>) -> bool {
+        reserve(self.memory_bytes())
     }
 
     /// Applies the outcome of a message to those of its notifications that are here. Returns `true` if one has changed.
-    pub(crate) fn record(&mut self, ids: &BTreeSet<String>, outcome: &Outcome<'_>, now: Timestamp) -> bool {
+    pub fn record(&mut self, ids: &BTreeSet<String>, outcome: &Outcome<'_>, now: Timestamp) -> bool {
         let mut has_changed = false;
         for notification in &mut self.notifications {
             if notification.finished_at.is_some() || !ids.contains(&notification.id) {
@@ -269,7 +299,7 @@ impl Outbox {
     }
 
     /// Shortens the history, and gives up on the notifications that are too old. Returns those.
-    pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<Notification> {
+    pub(crate) fn expire(&mut self, now: Timestamp, reserve: &Reserve<'_>) -> Vec<Notification> {
         let mut expired = Vec::new();
         for notification in self.notifications.iter_mut().filter(|old| now.since(old.fired_at) > MAX_AGE) {
             if !notification.labels.is_empty() {
@@ -295,16 +325,14 @@ impl Outbox {
             is_kept
         });
 
-        if self.notifications.len() < before
-            && let Some(memory) = &self.memory
-        {
-            let _ = memory.resize(self.memory_bytes());
+        if self.notifications.len() < before {
+            self.charge(reserve);
         }
         expired
     }
 
     /// See [`Notification::redact`].
-    pub(crate) fn redact(&mut self, created_at: Timestamp) {
+    pub fn redact(&mut self, created_at: Timestamp) {
         for notification in &mut self.notifications {
             notification.redact(created_at);
         }
@@ -322,7 +350,8 @@ impl Notification {
         self.labels.extend(present.map(|(name, value)| ((*name).to_owned(), printable(value))));
     }
 
-    pub(crate) fn annotate(&mut self, name: &str, text: impl AsRef<str>) {
+    /// Sets the annotation `name`.
+    pub fn annotate(&mut self, name: &str, text: impl AsRef<str>) {
         self.annotations.insert(name.to_owned(), printable(text.as_ref()));
     }
 
@@ -336,12 +365,12 @@ impl Notification {
     }
 
     /// Returns the number of alerts that it stands for.
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         1 + self.omitted
     }
 
     /// Returns the annotation `summary`, or else the alert's labels and value.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         if let Some(summary) = self.annotations.get("summary").filter(|summary| !summary.trim().is_empty()) {
             return summary.clone();
         }
@@ -361,7 +390,7 @@ impl Notification {
 
     /// Removes what may quote lines that the delete request of `created_at` has deleted. `Timestamp::MAX` stands for an
     /// unknown time.
-    pub(crate) fn redact(&mut self, created_at: Timestamp) {
+    pub fn redact(&mut self, created_at: Timestamp) {
         if !self.labels.is_empty() && predates_delete(self.expanded_at, self.known_delete, created_at) {
             self.remove_details(if created_at == Timestamp::MAX {
                 "Details are hidden while delete requests cannot be read"
@@ -383,7 +412,7 @@ impl Notification {
     }
 
     /// Masks the credentials in its labels and annotations, and then cuts the long ones.
-    pub(crate) fn sanitize(&mut self) {
+    pub fn sanitize(&mut self) {
         for (name, text) in self.labels.iter_mut().chain(&mut self.annotations) {
             *text = truncated(&mask_credentials(name, text), MAX_TEXT_BYTES);
         }
@@ -391,11 +420,23 @@ impl Notification {
 }
 
 /// Masks the credentials in a label or annotation, whatever is stored: nobody can erase a message that has left Skald.
-pub(crate) fn mask_credentials(name: &str, text: &str) -> String {
+pub fn mask_credentials(name: &str, text: &str) -> String {
     // A color can split a credential, and a receiver may drop it.
     let plain = ansi::plain_text(text);
     let masked = credentials::mask_field(name, &plain);
     if masked == plain { text.to_owned() } else { masked }
+}
+
+/// Returns `true` if the evaluation at `time`, which knew the delete request of `known_delete`, may have run before that
+/// of `created_at` took effect. Comparing times is not enough, because a request can be committed long after its creation.
+pub fn predates_delete(time: Timestamp, known_delete: Option<Timestamp>, created_at: Timestamp) -> bool {
+    known_delete.is_none_or(|known| known < created_at) || time <= created_at.plus(DELETE_VISIBILITY_MARGIN)
+}
+
+/// Returns `annotations` without those that are for Skald.
+pub fn without_own(mut annotations: Pairs) -> Pairs {
+    annotations.retain(|name, _| !name.starts_with(OWN_PREFIX));
+    annotations
 }
 
 /// Keeps log text from controlling the terminal of a receiver.
@@ -406,7 +447,6 @@ fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Budget;
 
     #[test]
     fn annotations_have_no_control_characters() {
@@ -415,7 +455,7 @@ mod tests {
         assert_eq!(notification.annotations["description"], "red  \nnext");
     }
 
-    fn outbox(count: usize, budget: u64) -> Outbox {
+    fn outbox(count: usize, budget: usize) -> Outbox {
         let notification = |index: usize| Notification {
             id: index.to_string(),
             labels: [("user".to_owned(), "ada".to_owned())].into(),
@@ -424,7 +464,7 @@ mod tests {
             ..Notification::default()
         };
         let mut outbox = Outbox::default();
-        outbox.extend((0..count).map(notification).collect(), &Budget::new(budget).account("test"));
+        outbox.extend((0..count).map(notification).collect(), &|bytes| bytes <= budget);
         outbox
     }
 
@@ -443,11 +483,10 @@ mod tests {
 
     #[test]
     fn a_stuck_backlog_counts_what_follows_and_leaves_room_for_other_channels() {
-        let account = Budget::new(1 << 30).account("test");
         let mut outbox = outbox(MAX_SUBSCRIBED, 1 << 30);
-        assert_eq!(outbox.room("", &account), Room::Draining);
+        assert_eq!(outbox.room("", &|_| true), Room::Draining);
         outbox.record(&["0".to_owned()].into(), &Outcome::Postponed("no answer"), 0);
-        assert_eq!(["", "chat"].map(|channel| outbox.room(channel, &account)), [Room::Stuck, Room::Free]);
+        assert_eq!(["", "chat"].map(|channel| outbox.room(channel, &|_| true)), [Room::Stuck, Room::Free]);
 
         outbox.push(Notification::default(), Room::Stuck);
         assert_eq!(outbox.backlog("").count(), MAX_SUBSCRIBED);
@@ -459,7 +498,7 @@ mod tests {
         let mut outbox = outbox(200, 1 << 30);
         let ids = (0..120).map(|index| index.to_string()).collect();
         assert!(outbox.record(&ids, &Outcome::Sent, 0));
-        assert!(outbox.expire(0).is_empty());
+        assert!(outbox.expire(0, &|_| true).is_empty());
         assert_eq!(outbox.pending().count(), 80);
         assert_eq!(outbox.iter().count(), 80 + MAX_HISTORY);
     }
@@ -467,8 +506,8 @@ mod tests {
     #[test]
     fn gives_up_and_forgets_log_text_after_a_day() {
         let mut outbox = outbox(1, 1 << 30);
-        assert!(outbox.expire(0.plus(MAX_AGE)).is_empty() && quotes_logs(&outbox));
-        assert_eq!(outbox.expire(0.plus(MAX_AGE) + 1).len(), 1);
+        assert!(outbox.expire(0.plus(MAX_AGE), &|_| true).is_empty() && quotes_logs(&outbox));
+        assert_eq!(outbox.expire(0.plus(MAX_AGE) + 1, &|_| true).len(), 1);
         assert!(outbox.pending().next().is_none() && !quotes_logs(&outbox));
     }
 

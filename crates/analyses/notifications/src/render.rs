@@ -15,14 +15,11 @@ use skald_records::{Exception, Record};
 use skald_runs::events::{EventKind, RunEvent};
 use url::form_urlencoded;
 
-use super::ledger::{CAPACITY, News};
-use super::occurrence::entry_key;
-use super::{Mode, Occurrence, Reference, Subscription};
 use crate::channels::TOOLS;
-use crate::group::without_own;
-use crate::outbox::{Notification, mask_credentials};
-use crate::routing::VIEW_ANNOTATION;
-use crate::rules::Rule;
+use crate::ledger::{CAPACITY, News, Reference};
+use crate::occurrence::{Occurrence, entry_key};
+use crate::outbox::{Notification, VIEW_ANNOTATION, mask_credentials, without_own};
+use crate::subscription::{Mode, Subscription};
 
 /// The notifications of one message for which the last metrics are read, and the examples of a summary.
 const MAX_DETAILED: usize = 10;
@@ -34,9 +31,8 @@ const SCHEDULE_NOTE: &str = "Until it succeeds, failures with this cause go into
 const LATE_ADVICE: &str = "Unless somebody has sent old logs, an agent was cut off, or a clock is wrong.";
 
 /// Renders the notifications of one subscription, best in the order of their times.
-pub(crate) struct Renderer<'r> {
+pub struct Renderer<'r> {
     analyzer: Analyzer,
-    rule: &'r Rule,
     subscription: &'r Subscription,
     /// The entries that were read last.
     page: Page,
@@ -48,10 +44,10 @@ pub(crate) struct Renderer<'r> {
 }
 
 impl<'r> Renderer<'r> {
-    pub(crate) fn new(analyzer: Analyzer, rule: &'r Rule, subscription: &'r Subscription) -> Self {
+    /// Creates a renderer that reads entries through `analyzer`.
+    pub fn new(analyzer: Analyzer, subscription: &'r Subscription) -> Self {
         Self {
             analyzer,
-            rule,
             subscription,
             page: Page::default(),
             positions: HashMap::new(),
@@ -60,17 +56,16 @@ impl<'r> Renderer<'r> {
         }
     }
 
-    /// Returns `false` if the entry is gone.
-    pub(crate) async fn render(
-        &mut self,
-        notification: &mut Notification,
-        reference: &Reference,
-    ) -> Result<bool> {
+    /// Gives `notification` the text for `reference`. Returns `false` if the entry is gone.
+    ///
+    /// # Errors
+    /// Fails if a query does.
+    pub async fn render(&mut self, notification: &mut Notification, reference: &Reference) -> Result<bool> {
         let fixed = |(_, value): &(String, String)| !value.is_empty() && !value.contains("{{");
-        notification.labels = self.rule.labels.clone().into_iter().filter(fixed).collect();
+        notification.labels = self.subscription.labels.clone().into_iter().filter(fixed).collect();
         notification.annotations =
-            without_own(self.rule.annotations.clone().into_iter().filter(fixed).collect());
-        notification.set_labels(&[("alertname", &self.rule.alert)]);
+            without_own(self.subscription.annotations.clone().into_iter().filter(fixed).collect());
+        notification.set_labels(&[("alertname", &self.subscription.name)]);
         if let News::Late { is_partial } = reference.news {
             return self.describe_late(notification, reference, is_partial).await;
         }
@@ -250,7 +245,7 @@ impl<'r> Renderer<'r> {
     }
 
     fn view(&self, reference: &Reference) -> String {
-        let named = self.rule.annotations.get(VIEW_ANNOTATION).cloned();
+        let named = self.subscription.annotations.get(VIEW_ANNOTATION).cloned();
         let page = named.unwrap_or_else(|| encode(&[("query", &self.subscription.query)]));
         with_times(&page, reference)
     }
