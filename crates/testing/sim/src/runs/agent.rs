@@ -6,11 +6,12 @@ use std::time::Duration;
 use skald_formats::state_report::{self, Occasion, REPEAT_INTERVAL};
 use skald_model::batch::Entries;
 use skald_model::time::TimestampExt as _;
-use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
+use skald_model::{EntryRef, Push, PushLabels, PushStream, TenantId, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::program::{Fate, Line, Program};
 use crate::Cluster;
+use crate::trace::trace_event;
 
 pub(super) const BATCH_WAIT: Duration = Duration::from_secs(4);
 /// After a day of failures, an agent tries about once a minute.
@@ -47,7 +48,6 @@ pub(super) async fn restart_collector(cluster: &Cluster, program: &Program) {
     let Some(restart) = program.collector_restart else { return };
     wait_until(cluster, program, restart).await;
     send(cluster, program, &current_reports(program, restart, Occasion::Change)).await;
-    *program.restart_delivered_at.lock() = cluster.now();
 
     for (time, report) in program.reports.iter().rev().filter(|(time, _)| *time <= restart) {
         let line = Line {
@@ -74,9 +74,20 @@ async fn wait_until(cluster: &Cluster, program: &Program, time: Timestamp) {
 }
 
 async fn send(cluster: &Cluster, program: &Program, lines: &[Line]) {
+    push(cluster, &cluster.0.tenant, || to_push(program, lines)).await;
+}
+
+/// Sends the push that `build` returns until it is acknowledged.
+pub(super) async fn push(cluster: &Cluster, tenant: &TenantId, build: impl Fn() -> Push) {
     let started = Instant::now();
-    // The trace has each failed call.
-    while cluster.distributor().push(&cluster.0.tenant, to_push(program, lines)).await.is_err() {
+    loop {
+        // The trace has each failed call.
+        if let Ok(rejections) = cluster.distributor().push(tenant, build()).await {
+            if let Some(error) = rejections.to_error() {
+                trace_event!(cluster.0.trace, "entries were rejected: {error}");
+            }
+            return;
+        }
         sleep(BATCH_WAIT.max(started.elapsed() / BACKOFF_DIVISOR)).await;
     }
 }

@@ -1,67 +1,117 @@
-//! Compares the events and the lists with the true fate of each program.
+//! Compares the events, the lists and the messages of a seed with the true fate of each program and script.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::time::Duration;
 
-use serde::Deserialize;
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::Selection;
 use skald_model::time::MINUTE;
-use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp};
-use skald_rpc::frontend::Requester;
-use skald_rpc::memory::{QueryMemory, RequestMemory};
-use skald_runtime::pool::WorkPool;
+use skald_model::{Result, TenantId, TimeRange};
+use tokio::time::sleep;
 
-use super::messages;
+use super::events::{self, Event};
+use super::faults::Conditions;
 use super::program::{Fate, Program};
 use super::rulers::Rulers;
+use super::script::Script;
+use super::script::events::Chronicle;
+use super::{deletes, messages};
 use crate::{Cluster, NO_LIMIT, rng};
 
-/// An event of a run, as a client reads it.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Event {
-    #[serde(skip)]
-    pub(super) time: Timestamp,
-    #[serde(skip)]
-    pub(super) written_at: Timestamp,
-    /// Whether its push has failed, so that it may not be stored.
-    #[serde(skip)]
-    pub(super) is_unacknowledged: bool,
-    #[serde(rename = "event")]
-    pub(super) kind: String,
-    pub(super) run: String,
-    pub(super) status: String,
-    pub(super) cause: String,
-    pub(super) incident: Option<String>,
-    pub(super) corrects: Option<String>,
+/// A digest is awaited in this many steps of [`DIGEST_STEP`]. The second digest of a cause comes two hours after the first.
+const DIGEST_STEPS: usize = 26;
+const DIGEST_STEP: Duration = Duration::from_mins(5);
+
+/// A seed whose entries have all arrived, and whose faults are over.
+pub(super) struct Verdict<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) rulers: &'a Rulers,
+    pub(super) tenants: &'a [TenantId],
+    pub(super) programs: &'a [Program],
+    pub(super) scripts: &'a [Script],
+    pub(super) conditions: Conditions,
 }
 
-impl Event {
-    /// Returns `true` if it is dated back to the lines of its run, so that nobody is told of it.
-    pub(super) fn is_history(&self) -> bool {
-        self.written_at - self.time > 2 * MINUTE
+impl Verdict<'_> {
+    pub(super) async fn violations(&self) -> Vec<String> {
+        let mut violations = self.check_messages().await;
+        match self.check_events().await {
+            Ok(more) => violations.extend(more),
+            Err(error) => violations.push(format!("a query has failed at rest: {error}")),
+        }
+
+        let lag = self.rulers.lag();
+        if !lag.is_some_and(|seconds| seconds < 60.0) {
+            violations.push(format!("the monitor reports a lag of {lag:?} s at rest"));
+        }
+        violations
     }
-}
 
-/// Returns the violations.
-pub(super) async fn all(
-    cluster: &Cluster,
-    rulers: &Rulers,
-    programs: &[Program],
-    is_calm: bool,
-) -> Vec<String> {
-    let written = rulers.written.lock().clone();
-    let mut violations = messages::check(&rulers.receivers, programs, &written, is_calm);
+    async fn check_messages(&self) -> Vec<String> {
+        let mut steps = 0;
+        loop {
+            let written = self.rulers.written.lock().clone();
+            let chronicles = self.chronicles(&written);
+            let findings = messages::check(
+                &self.rulers.receivers,
+                self.programs,
+                &chronicles,
+                &written,
+                self.conditions,
+            );
+            if !findings.awaits_digest || steps == DIGEST_STEPS {
+                return findings.violations;
+            }
+            sleep(DIGEST_STEP).await;
+            steps += 1;
+        }
+    }
 
-    for (index, program) in programs.iter().enumerate() {
-        let own: Vec<_> = written
-            .iter()
-            .filter(|event| event.run.contains(&program.name) && event.kind != "ongoing")
-            .collect();
-        let mut faults = Vec::from_iter(
-            [false_alarm(program, &own), untold(program, &own, is_calm), uncorrected(&own)]
-                .into_iter()
-                .flatten(),
-        );
+    async fn check_events(&self) -> Result<Vec<String>> {
+        let written = self.rulers.written.lock().clone();
+        let stored = events::stored(self.cluster, self.tenants).await?;
+
+        let mut violations = Vec::new();
+        for chronicle in self.chronicles(&written) {
+            violations.extend(chronicle.check(&stored));
+        }
+        for (index, program) in self.programs.iter().enumerate() {
+            violations.extend(self.check_program(program, &written, &stored, index == 1).await?);
+        }
+
+        if self.conditions.deleted_at.is_none() {
+            violations.extend(deletes::check_kept(&written, &stored));
+        }
+        // A run that has not ended is examined now and then for its own sake.
+        let have_ended =
+            self.programs.iter().all(|program| !matches!(program.fate, Fate::Hangs | Fate::Vanishes));
+        if have_ended && rng::chance(0.3) {
+            violations
+                .extend(deletes::check_unrelated(self.cluster, self.rulers, self.tenants, &stored).await?);
+        }
+        Ok(violations)
+    }
+
+    fn chronicles<'a>(&'a self, written: &'a [Event]) -> Vec<Chronicle<'a>> {
+        let chronicle = |script: &'a Script| {
+            // Only the first tenant gets delete requests.
+            let deleted_at = self.conditions.deleted_at.filter(|_| script.tenant == self.tenants[0]);
+            Chronicle::new(script, written, Conditions { deleted_at, ..self.conditions })
+        };
+        self.scripts.iter().map(chronicle).collect()
+    }
+
+    async fn check_program(
+        &self,
+        program: &Program,
+        written: &[Event],
+        stored: &[Event],
+        with_list: bool,
+    ) -> Result<Vec<String>> {
+        let is_calm = self.conditions.is_calm;
+        let is_own = |event: &&Event| event.run.contains(&program.name) && event.kind != "ongoing";
+        let own = Vec::from_iter(written.iter().filter(is_own));
+        let faults = [false_alarm(program, &own), untold(program, &own, is_calm), uncorrected(&own)];
+        let mut faults = Vec::from_iter(faults.into_iter().flatten());
 
         if let Some(status) = program.interlude
             && is_calm
@@ -70,20 +120,19 @@ pub(super) async fn all(
             faults.push(format!("no event says that it was {status}"));
         }
 
-        let answers = answers(cluster, program, index == 1).await;
+        let last = stored.iter().filter(is_own).rfind(|event| !event.aside);
+        let mut answers = vec![last.map(|event| event.status.clone())];
+        if with_list || program.fate == Fate::Serves {
+            answers.push(listed_status(self.cluster, program).await?);
+        }
         let expected = (!program.is_service()).then(|| program.outcome());
-        if !answers.as_ref().is_ok_and(|answers| answers.iter().all(|status| status.as_deref() == expected)) {
-            faults.push(format!("its last event and the lists say {answers:?}"));
+        if answers.iter().any(|status| status.as_deref() != expected) {
+            faults.push(format!("its last event and the list say {answers:?}"));
         }
 
-        let story = Vec::from_iter(own.iter().map(|event| format!("{} {}", event.kind, event.status)));
-        violations.extend(faults.iter().map(|fault| format!("{program}: {fault}; its events: {story:?}")));
+        let story = Vec::from_iter(own.iter().map(ToString::to_string));
+        Ok(faults.iter().map(|fault| format!("{program}: {fault}; its events: {story:?}")).collect())
     }
-
-    if !rulers.lag().is_some_and(|seconds| seconds < 60.0) {
-        violations.push(format!("the monitor reports a lag of {:?} s at rest", rulers.lag()));
-    }
-    violations
 }
 
 fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
@@ -95,8 +144,11 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
         program.agent_outage.end - program.agent_outage.start > 5 * MINUTE || program.skew < -5 * MINUTE;
 
     // Nor an error that is the last word from one that was fatal.
-    let may_be_fatal = program.fate == Fate::RetriesError && (is_unheard || program.is_late(program.end));
-    let is_excused = |event: &Event| may_be_fatal || (is_unheard && event.status == "lost");
+    let may_be_fatal = |event: &Event| {
+        let is_cut_off = program.is_late(program.end) && program.was_held_back(event.written_at);
+        program.fate == Fate::RetriesError && event.status == "failed" && (is_unheard || is_cut_off)
+    };
+    let is_excused = |event: &Event| may_be_fatal(event) || (is_unheard && event.status == "lost");
 
     let mut alarms = events.iter().filter(|event| event.incident.is_some());
     let wrong = alarms.find(|event| !(is_true(event) || is_excused(event)))?;
@@ -117,13 +169,11 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
     let kinds: BTreeSet<_> = told.iter().map(|event| &event.kind).collect();
 
     let is_late = program.last_times().any(|time| program.is_late(time));
-    // After an outage, a state report can arrive minutes before the lines. The failure is then told without their cause, and not again.
-    let mut news = events.iter().filter(|event| event.status == incident.status && !event.is_history());
-    let is_news = news.any(|event| !is_calm || event.cause.contains(incident.cause));
+    let is_news = told.iter().any(|event| event.is_news());
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
     } else if !is_late && !is_news {
-        "its incident is recorded as history"
+        "its cause is recorded as history, or as late"
     } else if is_calm && first.written_at > incident.deadline {
         "its incident was told late"
     } else if is_calm && kinds.len() < told.len() {
@@ -141,51 +191,19 @@ fn uncorrected(events: &[&Event]) -> Option<String> {
         .then(|| "it went on without a correction".to_owned())
 }
 
-/// Returns the status of the program in its last stored event, and if asked, in the list of a range that has only one of its lines.
-async fn answers(cluster: &Cluster, program: &Program, with_list: bool) -> Result<Vec<Option<String>>> {
-    let analyzer = analyzer(cluster);
-    // A list knows no times of arrival, so only the program's own clock shows it a silence.
-    let now = cluster.now() + program.skew.max(0);
-
-    let query = format!(r#"{{__event__="run"}} | json run | run=~".*{}.*""#, program.name);
-    let events = Selection {
-        query,
-        range: TimeRange::new(program.start + program.skew.min(0) - MINUTE, now + MINUTE),
+/// Returns the status of the program in the list of a range that has only one of its lines.
+async fn listed_status(cluster: &Cluster, program: &Program) -> Result<Option<String>> {
+    let time = program.lines[rng::index(program.lines.len())].time + program.skew;
+    let selection =
+        Selection { query: r#"{service_name=~".+"}"#.to_owned(), range: TimeRange::inclusive(time, time) };
+    let request = skald_runs::Request {
+        analyzer: &events::analyzer(cluster, &cluster.0.tenant),
+        limits: &cluster.0.limits,
+        selection: &selection,
+        by: None,
+        // A list knows no times of arrival, so only the program's own clock shows it a silence.
+        now: cluster.now() + program.skew.max(0),
     };
-    let entries = analyzer.for_skald().entries(&events, Direction::Backward, 1).await?;
-    let mut answers = vec![
-        entries.first().and_then(|entry| Some(serde_json::from_slice::<Event>(&entry.line).ok()?.status)),
-    ];
-
-    if with_list || program.fate == Fate::Serves {
-        let time = program.lines[rng::index(program.lines.len())].time + program.skew;
-        let selection = Selection {
-            query: r#"{service_name=~".+"}"#.to_owned(),
-            range: TimeRange::inclusive(time, time),
-        };
-        let request = skald_runs::Request {
-            analyzer: &analyzer,
-            limits: &cluster.0.limits,
-            selection: &selection,
-            by: None,
-            now,
-        };
-        let runs = request.list(NO_LIMIT).await?.runs;
-        answers.push(
-            runs.iter().find(|run| run.query.contains(&program.name)).map(|run| run.status.to_string()),
-        );
-    }
-    Ok(answers)
-}
-
-pub(super) fn analyzer(cluster: &Cluster) -> Analyzer {
-    let tenant = cluster.0.tenant.clone();
-    Analyzer {
-        frontend: Arc::new(cluster.0.frontend.clone()),
-        pool: Arc::new(WorkPool::new(1)),
-        memory: RequestMemory::new(QueryMemory::default().new_tenant_reservation(&tenant)),
-        tenant,
-        policy: LabelPolicy::default(),
-        requester: Requester::default(),
-    }
+    let runs = request.list(NO_LIMIT).await?.runs;
+    Ok(runs.iter().find(|run| run.query.contains(&program.name)).map(|run| run.status.to_string()))
 }

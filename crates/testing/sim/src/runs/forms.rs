@@ -12,7 +12,7 @@ use skald_rpc::Precondition;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
 use tokio::time::sleep;
 
-use super::check::analyzer;
+use super::events::analyzer;
 use super::receivers::{DEFAULT, LINES, RUNS, Receivers};
 use super::rulers::Rulers;
 use super::rules::{group, subscription};
@@ -73,8 +73,8 @@ async fn observe(form: Form) -> Vec<String> {
     let config = ClusterConfig::default();
     let calls = generate(config.start + MINUTE);
     let cluster = Box::pin(Cluster::start(config)).await;
-    let rulers = Rulers::new(&cluster, Receivers::generate(&cluster, &[], true), rules(&cluster).await);
-    rulers.start();
+    let rulers = Rulers::new(&cluster, Receivers::generate(&cluster, &[], true), rules(&cluster).await, 1);
+    rulers.start_all();
 
     let scenario = async {
         sleep(Duration::from_secs(65)).await;
@@ -87,7 +87,7 @@ async fn observe(form: Form) -> Vec<String> {
         () = Box::pin(rulers.gossip()) => unreachable!("gossip never ends"),
     }
 
-    let analyzer = analyzer(&cluster);
+    let analyzer = analyzer(&cluster, &cluster.0.tenant);
     let selection =
         Selection { query: SERVICE.to_owned(), range: TimeRange::new(calls[0].time - MINUTE, cluster.now()) };
     let records = records::list(&analyzer, &selection, 5000).await.unwrap().records;
@@ -106,7 +106,7 @@ async fn observe(form: Form) -> Vec<String> {
 
     let told = facts.iter().filter(|fact| fact.starts_with(&format!("message {LINES}"))).count();
     assert_eq!(told, kinds.len(), "{form:?}: {facts:#?}");
-    rulers.stop_all().await;
+    rulers.kill_all().await;
     facts.sort();
     facts
 }

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
 
-use super::check::Event;
-use super::program::{Fate, MAX_LATENESS, Program, SCHEDULE, SCHEDULED_FAILURES, Shape};
+use super::deletes::SECRET;
+use super::events::Event;
+use super::faults::Conditions;
+use super::program::{Fate, Program, SCHEDULE, SCHEDULED_FAILURES, Shape};
 use super::receivers::{ALERTMANAGER, DEFAULT, Delivery, LINES, RESTARTS, RUNS, Receivers};
+use super::script;
+use super::script::events::Chronicle;
 
-/// The text of the lines that get deleted.
-pub(super) const SECRET: &str = "customer 77";
 /// The notifications that can wait for one receiver. Further ones are only counted.
 const BACKLOG: usize = 1000;
 
@@ -39,22 +41,33 @@ struct Inbox<'a> {
     is_calm: bool,
 }
 
-/// What is wrong with the messages about a program.
-enum Fault {
+/// What is wrong with the messages about a program or a script.
+pub(super) enum Fault {
     /// This notification has not arrived.
     Missing(String),
+    /// The same, but a digest may still bring it.
+    AwaitsDigest(String),
     Wrong(&'static str),
 }
 
-/// Returns the violations. `events` are those that the monitors wrote.
+/// What is wrong with the messages so far.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) violations: Vec<String>,
+    /// Whether a digest may still mend some of them.
+    pub(super) awaits_digest: bool,
+}
+
+/// `events` are those that the monitors wrote.
 pub(super) fn check(
     receivers: &Receivers,
     programs: &[Program],
+    chronicles: &[Chronicle<'_>],
     events: &[Event],
-    is_calm: bool,
-) -> Vec<String> {
-    let deleted_at = *receivers.deleted_at.lock();
-    let mut violations = Vec::new();
+    conditions: Conditions,
+) -> Findings {
+    let Conditions { deleted_at, is_calm, .. } = conditions;
+    let mut findings = Findings::default();
 
     for Route { channel, rule } in ROUTES.into_iter().filter(|route| receivers.is_healthy(route.channel)) {
         let overflow = receivers.overflow(channel, BACKLOG);
@@ -64,28 +77,41 @@ pub(super) fn check(
         };
         let deliveries = Vec::from_iter(all.iter().filter(is_routed));
 
-        let mut missing = Vec::new();
+        let mut faults = Vec::new();
         for program in programs {
             let inbox = Inbox { program, deliveries: &deliveries, deleted_at, is_calm };
-            let faults = match rule {
+            let own = match rule {
                 Some(LINES) => inbox.check_lines(),
                 Some(RESTARTS) => Vec::from_iter(inbox.check_restart(events)),
                 _ if program.shape == Shape::ScheduledJob => Vec::from_iter(inbox.check_schedule(programs)),
                 _ => Vec::from_iter(inbox.check_run()),
             };
-            for fault in faults {
-                match fault {
-                    Fault::Missing(news) => missing.push(format!("{program}: {channel} was not told {news}")),
-                    Fault::Wrong(fault) => violations.push(format!("{program}: on {channel}, {fault}")),
-                }
+            faults.extend(own.into_iter().map(|fault| (program.to_string(), fault)));
+        }
+        for chronicle in chronicles {
+            let has_rules = chronicle.script.tenant == *receivers.tenant_with_rules();
+            if rule.is_none_or(|rule| rule == RUNS && has_rules) {
+                let own = script::messages::check(chronicle, &deliveries, receivers.is_prompt(channel));
+                faults.extend(own.into_iter().map(|fault| (chronicle.script.to_string(), fault)));
             }
         }
 
+        let mut missing = Vec::new();
+        for (subject, fault) in faults {
+            findings.awaits_digest |= matches!(fault, Fault::AwaitsDigest(_));
+            match fault {
+                Fault::Missing(news) | Fault::AwaitsDigest(news) => {
+                    missing.push(format!("{subject}: {channel} was not told {news}"));
+                }
+                Fault::Wrong(fault) => findings.violations.push(format!("{subject}: on {channel}, {fault}")),
+            }
+        }
         if missing.len() > overflow {
-            violations.push(format!("{} (1 of {}, and {overflow} were counted)", missing[0], missing.len()));
+            let count = missing.len();
+            findings.violations.push(format!("{} (1 of {count}, and {overflow} were counted)", missing[0]));
         }
     }
-    violations
+    findings
 }
 
 impl Inbox<'_> {
@@ -153,21 +179,28 @@ impl Inbox<'_> {
         }
 
         let Some(incident) = self.program.lasting_incident() else {
-            let is_corrected = own.is_empty()
-                || !with_status("running").is_empty()
-                || !with_status("succeeded").is_empty()
-                || self.is_summarized(self.program.end);
+            let is_corrected =
+                own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
             let has_gone_on = self.program.fate != Fate::IsCancelled;
             return (has_gone_on && !is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
         };
         let Some(first) = told.first() else {
-            let is_summarized = self.program.last_times().any(|time| self.is_summarized(time));
+            // The link of a summary may show a report that a restarted collector has repeated.
+            let is_late = self.program.last_times().any(|time| self.program.is_late(time));
+            let mut times = self.program.last_times().chain(self.program.collector_restart);
+            let is_summarized = is_late && times.any(|time| self.has_summary(time));
             return (!is_summarized).then(|| Fault::Missing("of its incident".to_owned()));
         };
+        let is_late = self.program.last_times().any(|time| self.program.is_late(time));
+        if !is_late && told.iter().all(|delivery| !delivery.text.contains(incident.cause)) {
+            return Some(Fault::Missing("the cause of its incident".to_owned()));
+        }
 
         // After a crash of the ruler, a second rule may tell the same channel.
-        let has_other_id =
-            told.iter().any(|one| told.iter().any(|other| one.rule == other.rule && one.id != other.id));
+        let differ = |one: &Delivery, other: &Delivery| {
+            one.rule == other.rule && one.news() == other.news() && one.id != other.id
+        };
+        let has_other_id = told.iter().any(|one| told.iter().any(|other| differ(one, other)));
         if has_other_id && told.len() == own.len() {
             Some(Fault::Wrong("a repeated message has another ID"))
         } else if self.is_calm && (own.len() > 1 || first.time > incident.deadline + MINUTE) {
@@ -206,7 +239,7 @@ impl Inbox<'_> {
     fn check_restart(&self, events: &[Event]) -> Option<Fault> {
         let program = self.program;
         let has_event = events.iter().any(|event| {
-            let is_stored_news = !event.is_unacknowledged && !event.is_history();
+            let is_stored_news = !event.is_unacknowledged && event.is_news();
             event.kind == "interrupted" && event.run.contains(&program.name) && is_stored_news
         });
         let is_due =
@@ -216,12 +249,13 @@ impl Inbox<'_> {
             .then(|| Fault::Missing("of its restart".to_owned()))
     }
 
-    /// Returns `true` if the line that was written at the true `time` has arrived late, or was first read after an outage of that
-    /// length, and a summary covers it.
+    /// Returns `true` if the line that was written at the true `time` has arrived late, and a summary covers it.
     fn is_summarized(&self, time: Timestamp) -> bool {
-        let timestamp = time + self.program.skew;
-        let mut summaries = self.deliveries.iter().filter(|delivery| delivery.summarizes(timestamp));
-        summaries.any(|summary| self.program.is_late(time) || summary.time - time > MAX_LATENESS)
+        self.program.is_late(time) && self.has_summary(time)
+    }
+
+    fn has_summary(&self, time: Timestamp) -> bool {
+        self.deliveries.iter().any(|delivery| delivery.summarizes(time + self.program.skew))
     }
 
     /// Returns the deliveries whose label `name` names the program.

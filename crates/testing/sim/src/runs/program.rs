@@ -8,7 +8,7 @@ use skald_model::{Labels, TimeRange, Timestamp};
 
 use crate::rng;
 
-const HOUR: i64 = 60 * MINUTE;
+pub(super) const HOUR: i64 = 60 * MINUTE;
 /// A line that arrives at most this long after its timestamp is news. A later one is *late*, and may only be summarized.
 pub(super) const MAX_LATENESS: i64 = 26 * HOUR;
 /// The long lines of a service. Together they exceed the memory of a query.
@@ -85,8 +85,6 @@ pub(super) struct Program {
     pub(super) reports: Vec<(Timestamp, StateReport)>,
     /// When its collector restarts, and sends the reports again.
     pub(super) collector_restart: Option<Timestamp>,
-    /// When the first of those were acknowledged.
-    pub(super) restart_delivered_at: parking_lot::Mutex<Timestamp>,
     /// A status that is no incident, and that it has for long enough to be seen.
     pub(super) interlude: Option<&'static str>,
     pub(super) start: Timestamp,
@@ -147,7 +145,7 @@ impl Program {
         use Shape::*;
 
         let mut kinds = vec![(Deployment, Serves)];
-        for _ in 0..2 + rng::below(3) {
+        for _ in 0..1 + rng::below(3) {
             let shape = rng::pick(&[
                 SelectedPod,
                 PlainPod,
@@ -213,7 +211,6 @@ impl Program {
                 lines: Vec::new(),
                 reports: Vec::new(),
                 collector_restart: None,
-                restart_delivered_at: Default::default(),
                 interlude: None,
                 start,
                 end: start,
@@ -319,8 +316,7 @@ impl Program {
                 self.incident.take_if(|_| is_reported);
                 self.end += 10 * SECOND;
                 self.log("INFO", "Starting attempt 2 of 2");
-                // It outlasts the time for which a crash settles, or the monitor would only see that it has succeeded.
-                self.train(24, "0.47");
+                self.train(12, "0.47");
                 self.complete();
             }
             Fate::Diverges => {
@@ -559,9 +555,6 @@ impl Program {
 
     /// Returns when the line that was written at the true `time` was acknowledged.
     pub(super) fn acknowledged_at(&self, time: Timestamp) -> Timestamp {
-        if Some(time) == self.collector_restart {
-            return *self.restart_delivered_at.lock();
-        }
         let pushes = self.delivered_at.lock();
         pushes.iter().find(|[until, _]| *until >= time).expect("the agent has sent all lines")[1]
     }
@@ -571,14 +564,16 @@ impl Program {
         self.acknowledged_at(time) - (time + self.skew) > MAX_LATENESS
     }
 
+    /// Returns `true` if a line that was due well before `time` had not arrived by then, or only just.
+    pub(super) fn was_held_back(&self, time: Timestamp) -> bool {
+        let last_due = self.lines.iter().rfind(|line| line.time < time - MINUTE);
+        last_due.is_some_and(|line| self.acknowledged_at(line.time) > time - 30 * SECOND)
+    }
+
     /// Returns the true times of the lines that can have been the last of the run when its incident was found.
     pub(super) fn last_times(&self) -> impl Iterator<Item = Timestamp> {
         let since = self.incident.as_ref().map_or(self.end, |incident| incident.time);
-        self.lines
-            .iter()
-            .map(|line| line.time)
-            .chain(self.collector_restart)
-            .filter(move |time| *time >= since)
+        self.lines.iter().map(|line| line.time).filter(move |time| *time >= since)
     }
 
     /// Returns the incident that is not over in the end.

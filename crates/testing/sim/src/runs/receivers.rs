@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_model::time::{MINUTE, TimestampExt as _};
-use skald_model::{TimeRange, Timestamp};
+use skald_model::{TenantId, TimeRange, Timestamp};
 use skald_ruler::{Config, Transport};
 
 use super::program::{Fate, Program};
@@ -43,8 +43,6 @@ pub(super) struct Receivers {
     health: BTreeMap<&'static str, Health>,
     /// The channels that have an outage now.
     down: Mutex<Vec<&'static str>>,
-    /// When the lines with the secret were first deleted.
-    pub(super) deleted_at: Mutex<Option<Timestamp>>,
     pub(super) deliveries: Mutex<Vec<Delivery>>,
     /// The number of notifications that were only counted, by channel and ID of the message.
     counted: Mutex<BTreeMap<(String, String), usize>>,
@@ -57,10 +55,22 @@ pub(super) struct Delivery {
     pub(super) rule: String,
     pub(super) id: String,
     pub(super) labels: BTreeMap<String, String>,
+    pub(super) summary: String,
     /// Its annotations, as JSON.
     pub(super) text: String,
     /// The timestamps of its lines, according to its link.
     pub(super) lines: Option<TimeRange>,
+}
+
+/// What a notification says about a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum News {
+    Incident,
+    /// The cause of an incident that was told without it.
+    FollowUp,
+    Correction,
+    /// This many further incidents.
+    Digest(usize),
 }
 
 impl Receivers {
@@ -92,7 +102,6 @@ impl Receivers {
             cluster: cluster.clone(),
             health,
             down: Mutex::default(),
-            deleted_at: Mutex::default(),
             deliveries: Mutex::default(),
             counted: Mutex::default(),
         }
@@ -113,6 +122,11 @@ impl Receivers {
         config
     }
 
+    /// Returns the tenant whose subscriptions lead to them. The other tenants reach only [`DEFAULT`].
+    pub(super) fn tenant_with_rules(&self) -> &TenantId {
+        &self.cluster.0.tenant
+    }
+
     pub(super) fn has_alertmanager(&self) -> bool {
         self.health.contains_key(ALERTMANAGER)
     }
@@ -120,6 +134,11 @@ impl Receivers {
     /// Returns `true` if the receiver of `channel` exists, and answers in the end.
     pub(super) fn is_healthy(&self, channel: &str) -> bool {
         self.health.get(channel).is_some_and(|health| *health != Health::Dead)
+    }
+
+    /// Returns `true` if the receiver of `channel` answers at once, apart from outages.
+    pub(super) fn is_prompt(&self, channel: &str) -> bool {
+        self.health.get(channel) == Some(&Health::Good)
     }
 
     /// Takes down one receiver, or all of them.
@@ -172,6 +191,7 @@ impl Receivers {
                 rule: string(&alert["name"]),
                 id: string(&alert["id"]),
                 labels: serde_json::from_value(alert["labels"].clone()).expect("labels are strings"),
+                summary: string(&alert["annotations"]["summary"]),
                 text: alert["annotations"].to_string(),
                 lines: linked_lines(&string(&alert["link"])),
             };
@@ -199,6 +219,29 @@ impl Delivery {
     /// Returns an empty string if it has no such label.
     pub(super) fn label(&self, name: &str) -> &str {
         self.labels.get(name).map_or("", String::as_str)
+    }
+
+    /// Reads the summary of a notification about a run.
+    pub(super) fn news(&self) -> News {
+        let count =
+            self.summary.split_once(" more ").and_then(|(lead, _)| lead.rsplit(' ').next()?.parse().ok());
+        let says = |phrases: &[&str]| phrases.iter().any(|phrase| self.summary.contains(phrase));
+        if let Some(count) = count {
+            News::Digest(count)
+        } else if says(&["cause has arrived"]) {
+            News::FollowUp
+        } else if says(&[
+            "has failed",
+            "has diverged",
+            "has stalled",
+            "is lost",
+            "keeps crashing",
+            "cannot start",
+        ]) {
+            News::Incident
+        } else {
+            News::Correction
+        }
     }
 
     /// Returns `true` if it summarizes late arrivals, among them those with `timestamp`.

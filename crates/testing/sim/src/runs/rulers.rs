@@ -1,37 +1,42 @@
-//! The processes that run the ruler and the monitor. Each has its own view of the others, so two may own the tenant for a while.
+//! The processes that run the ruler and the monitor. Each has its own view of the others, so two may own a tenant for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::join_all;
 use object_store::memory::InMemory;
 use parking_lot::Mutex;
 use prometheus::Registry;
+use prometheus::proto::Metric;
 use skald_cluster::topology::Member;
 use skald_cluster::{Ownership, Role, Topology};
 use skald_distributor::Distributor;
-use skald_model::{Push, Result, TenantId, TenantLimits};
+use skald_model::TenantLimits;
 use skald_monitor::{Dependencies, Feed, Monitor};
 use skald_removal::DeleteLists;
+use skald_rpc::QueryFrontend;
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::{QueryFrontend, Rejections};
 use skald_ruler::store::BucketRuleStore;
 use skald_ruler::{FrontendQueryClient, Ruler};
 use skald_runtime::Tasks;
 
-use super::check::Event;
+use super::events::{Event, Recorder};
 use super::receivers::Receivers;
 use crate::cluster::{CANCEL_PERIOD, READER, empty_topology};
 use crate::trace::trace_event;
 use crate::{Cluster, rng};
 
 const INTERVAL: Duration = Duration::from_secs(10);
+/// How long the tasks of a ruler have to end when it stops cleanly.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Rulers {
     cluster: Cluster,
     pub(super) receivers: Arc<Receivers>,
     /// The bucket of the rules.
     rules: Arc<InMemory>,
+    /// How many run, apart from faults.
+    pub(super) count: usize,
     /// Oldest first.
     running: Mutex<Vec<Process>>,
     /// Each event that a monitor has tried to store.
@@ -46,22 +51,24 @@ struct Process {
     ruler: Option<Arc<Ruler>>,
 }
 
-/// Records events on their way, because a delete request may erase them.
-struct Recorder {
-    cluster: Cluster,
-    distributor: Distributor,
-    written: Arc<Mutex<Vec<Event>>>,
-}
-
 impl Rulers {
-    pub(super) fn new(cluster: &Cluster, receivers: Receivers, rules: Arc<InMemory>) -> Self {
+    pub(super) fn new(cluster: &Cluster, receivers: Receivers, rules: Arc<InMemory>, count: usize) -> Self {
         Self {
             cluster: cluster.clone(),
             running: Mutex::default(),
             receivers: Arc::new(receivers),
             rules,
+            count,
             written: Arc::default(),
         }
+    }
+
+    /// Starts all of them, with the same view.
+    pub(super) fn start_all(&self) {
+        for _ in 0..self.count {
+            self.start();
+        }
+        self.update_views(f64::INFINITY);
     }
 
     /// Starts one more.
@@ -139,24 +146,35 @@ impl Rulers {
         Ok(ruler)
     }
 
-    /// Kills it wherever it waits.
     pub(super) async fn stop_oldest(&self) {
+        let process = self.running.lock().remove(0);
+        self.stop(&process).await;
+    }
+
+    pub(super) async fn stop_all(&self) {
+        let processes = std::mem::take(&mut *self.running.lock());
+        join_all(processes.iter().map(|process| self.stop(process))).await;
+    }
+
+    /// Lets it save its state.
+    async fn stop(&self, process: &Process) {
+        trace_event!(self.cluster.0.trace, "stop {}", process.name);
+        process.shut_down(SHUTDOWN_TIMEOUT).await;
+    }
+
+    /// Kills it wherever it waits.
+    pub(super) async fn kill_oldest(&self) {
         let process = self.running.lock().remove(0);
         trace_event!(self.cluster.0.trace, "kill {}", process.name);
         // It reaches the store no more, so it cannot save its state.
         self.cluster.freeze(&process.name, true);
-        let stopping = async {
-            process.tasks.shutdown(Duration::from_millis(1)).await;
-            if let Some(ruler) = &process.ruler {
-                ruler.stop().await;
-            }
-        };
+        let stopping = process.shut_down(Duration::from_millis(1));
         let _ = tokio::time::timeout(Duration::from_millis(10), stopping).await;
     }
 
-    pub(super) async fn stop_all(&self) {
+    pub(super) async fn kill_all(&self) {
         while !self.running.lock().is_empty() {
-            self.stop_oldest().await;
+            self.kill_oldest().await;
         }
     }
 
@@ -186,36 +204,32 @@ impl Rulers {
 
     /// Returns the largest lag that a monitor reports, in seconds.
     pub(super) fn lag(&self) -> Option<f64> {
-        let families: Vec<_> =
-            self.running.lock().iter().flat_map(|process| process.registry.gather()).collect();
-        let gauges = families.iter().filter(|family| family.name() == "skald_run_monitor_lag_seconds");
-        gauges.map(|family| family.get_metric()[0].get_gauge().get_value()).reduce(f64::max)
+        let gauges = self.metrics("skald_run_monitor_lag_seconds");
+        gauges.iter().map(|metric| metric.get_gauge().get_value()).reduce(f64::max)
+    }
+
+    /// Returns how often the monitors that now run have examined a run.
+    pub(super) fn examinations(&self) -> f64 {
+        let counters = self.metrics("skald_run_monitor_examinations_total");
+        assert!(!counters.is_empty(), "a monitor counts its examinations");
+        counters.iter().map(|metric| metric.get_counter().get_value()).sum()
+    }
+
+    fn metrics(&self, name: &str) -> Vec<Metric> {
+        let running = self.running.lock();
+        let families = running.iter().flat_map(|process| process.registry.gather());
+        families
+            .filter(|family| family.name() == name)
+            .flat_map(|family| family.get_metric().to_vec())
+            .collect()
     }
 }
 
-#[async_trait]
-impl skald_rpc::Distributor for Recorder {
-    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
-        let mut indexes = Vec::new();
-        for entry in &push.entries.refs {
-            if let Ok(event) = serde_json::from_slice::<Event>(push.entries.line(entry)) {
-                let event = Event {
-                    time: entry.timestamp,
-                    written_at: self.cluster.now(),
-                    is_unacknowledged: true,
-                    ..event
-                };
-                trace_event!(self.cluster.0.trace, "write {event:?}");
-                let mut written = self.written.lock();
-                indexes.push(written.len());
-                written.push(event);
-            }
+impl Process {
+    async fn shut_down(&self, timeout: Duration) {
+        self.tasks.shutdown(timeout).await;
+        if let Some(ruler) = &self.ruler {
+            ruler.stop().await;
         }
-
-        let rejections = self.distributor.push(tenant, push).await?;
-        for index in indexes {
-            self.written.lock()[index].is_unacknowledged = false;
-        }
-        Ok(rejections)
     }
 }
