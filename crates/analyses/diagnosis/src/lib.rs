@@ -11,6 +11,8 @@
 //!
 //! A stage uses only the stages before it, and no two files use each other. [`Evidence::diagnose`] runs stages 2 to 4.
 //!
+//! [`Executions`] splits a run by its state reports, and says which executions are incidents. Each is diagnosed like a run of its own.
+//!
 //! The crate does no I/O. The server feeds it stored entries, and `skald runs PATH` feeds it files.
 //!
 //! # Example
@@ -27,6 +29,7 @@
 mod cause;
 mod diagnose;
 mod events;
+mod execution;
 pub mod metrics;
 mod outcome;
 mod reading;
@@ -38,6 +41,10 @@ mod tests;
 pub use cause::diagnosis::Diagnosis;
 pub use cause::kernel;
 pub use events::{is_evidence, is_stack_frame};
+pub use execution::id::{ExecutionId, IncidentId, IncidentKind};
+pub use execution::unit::Execution;
+pub use execution::verdict::{Problem, Verdict};
+pub use execution::{CRASH_LOOP, Executions, RETRY_GRACE};
 pub use outcome::finding::{Confidence, Finding, FindingKind, Rfc3339, Status};
 pub use outcome::silent_run::{MAX_PAUSE_LABEL, parse_pause};
 pub use outcome::task::{Task, Try};
@@ -45,8 +52,9 @@ pub use outcome::usage::Usage;
 pub use reading::accounting::Accounting;
 pub use reading::evidence::Evidence;
 pub use reading::heartbeats::Heartbeats;
-pub use reading::job::{CRASH_LOOP, Job};
+pub use reading::job::Job;
 pub use reading::known::{Category, KnownFailures, RetryVerdict};
+pub use reading::launch::Reports;
 pub use reading::line::{Level, Line, Origin, Source};
 pub use reading::marks::{has_nan, has_progress};
 pub use reading::rhythm::{MIN_HANG_TIME, Rhythm};
@@ -56,6 +64,6 @@ pub use reading::{airflow, aliases, identity, paths};
 pub use report::facts::Facts;
 pub use report::next::{NextStep, Seen};
 pub use report::progress::RunProgress;
-pub use report::run::{Platform, Run, RunList, RunReport, Worker};
+pub use report::run::{ExecutionSummary, Platform, Run, RunList, RunReport, Worker};
 pub use report::summary;
 pub use report::workflow::{TaskTry, Workflow};

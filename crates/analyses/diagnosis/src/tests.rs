@@ -8,6 +8,7 @@ use skald_records::rank::parse as parse_rank;
 mod attempts;
 mod clusters;
 mod envelopes;
+mod executions;
 mod jobs;
 mod reports;
 mod verdicts;

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use crate::Feed;
+use crate::health::Trouble;
 use crate::metrics::Metrics;
 
 /// The memory for the watched runs of all tenants.
@@ -105,12 +106,19 @@ impl Context {
         }
     }
 
-    /// Counts and logs a failure to do `action`.
-    pub(crate) fn report(&self, tenant: Option<&TenantId>, action: &str, error: &Error) {
+    /// Counts and logs a failure to do `action`, and keeps it in `trouble`.
+    pub(crate) fn report(
+        &self,
+        tenant: Option<&TenantId>,
+        action: &'static str,
+        error: Error,
+        trouble: &mut Trouble,
+    ) {
         self.metrics.failures.inc();
         if let Some(failures) = self.throttle.record() {
             let tenant = tenant.map(TenantId::as_str);
-            tracing::warn!(tenant, action, %error, failures, "the monitor of runs failed; events may be late or missing");
+            tracing::warn!(tenant, action, %error, failures, "the monitor of runs failed; events may be late");
         }
+        trouble.fail(action, error);
     }
 }

@@ -2,18 +2,19 @@
 //! [event](skald_runs::events). It runs beside the ruler, and each tenant has one owner among the rulers.
 //!
 //! ```text
-//! ingesters ─►   feed   ─► identity ─► tracker ─► examination ─► lifecycle ─► events
-//!              (what is new) (whose)    (when)      (state)        (what changed)
+//! ingesters ─►   feed   ─► identity ─► tracker ─► examination ─► minus the record ─► events
+//!              (what is new) (whose)    (when)     (all verdicts)  (what is told)
 //! ```
 //!
 //! # Guarantees
 //! `skald-sim --runs` checks the first three.
 //!
-//! - **Told.** Each incident has an event, under one ID, however late its lines or the monitor are. The *cursor*, up to which all arrivals
-//!   are accounted for, is saved together with the runs that await an examination.
+//! - **Told.** Each incident of each execution has an event, under one ID, in whatever order and however late its entries arrive. The
+//!   *cursor*, up to which all arrivals are accounted for, is saved together with the runs and the times that await an examination.
 //! - **Independent.** A run has the identity and the state that a list gives it.
-//! - **Corrected.** If a run goes on after an incident, an event says so.
-//! - **Proportional.** A tenant without runs is queried only to catch up after a restart. Overload shows as lag, and loses nothing.
+//! - **Corrected.** If an execution or its retry goes on after an incident, or later reports withdraw the incident, an event says so.
+//! - **Proportional.** A tenant without runs is queried only to catch up after a restart. Overload and errors show in its [`Health`], and
+//!   lose nothing.
 //!
 //! # Non-goals
 //! The monitor notifies nobody. Subscriptions to its events do, which read the [`Feed`].
@@ -32,12 +33,16 @@
 //! ```
 
 mod backlog;
+mod batch;
 mod checkpoint;
 mod context;
 mod feed;
+mod health;
+mod incidents;
 mod lifecycle;
 mod metrics;
 mod news;
+mod record;
 mod tenant;
 mod tracker;
 mod writer;
@@ -58,6 +63,8 @@ pub use crate::backlog::Backlog;
 use crate::context::Context;
 pub use crate::context::{Dependencies, Listener, owner_key};
 pub use crate::feed::{Changes, Cursor, Feed, LateArrival};
+use crate::health::Trouble;
+pub use crate::health::{Failure, Health};
 pub use crate::news::{Arrival, Backlogs, Novelty, Source};
 use crate::tenant::{Inbox, Tenant};
 
@@ -72,6 +79,9 @@ pub struct Monitor {
     tenants: BTreeMap<TenantId, Slot>,
     /// Whether the tenants in the store have been listed since the rulers last changed.
     has_listed_tenants: bool,
+    health: Health,
+    listing: Trouble,
+    polling: Trouble,
 }
 
 struct Slot {
@@ -80,6 +90,9 @@ struct Slot {
     inbox: Inbox,
     /// Since when its oldest work has been due, as of the start of the last pass.
     due_since: Timestamp,
+    /// Its oldest failure and the number of its runs, as of the same time.
+    failure: Option<Failure>,
+    runs: usize,
 }
 
 type Passes = FuturesUnordered<BoxFuture<'static, Box<Tenant>>>;
@@ -95,12 +108,20 @@ impl Monitor {
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         let context = Arc::new(Context::new(interval, dependencies, registry)?);
-        Ok(Self { context, cursor: Cursor::default(), tenants: BTreeMap::new(), has_listed_tenants: false })
+        Ok(Self {
+            context,
+            cursor: Cursor::default(),
+            tenants: BTreeMap::new(),
+            has_listed_tenants: false,
+            health: Health::default(),
+            listing: Trouble::default(),
+            polling: Trouble::default(),
+        })
     }
 
-    /// Returns the gauge of how many seconds it is overdue.
-    pub fn lag(&self) -> prometheus::IntGauge {
-        self.context.metrics.lag.clone()
+    /// Returns a handle that tells whether it is behind or failing.
+    pub fn health(&self) -> Health {
+        self.health.clone()
     }
 
     /// Runs the monitor until `tasks` shut down.
@@ -132,7 +153,7 @@ impl Monitor {
                     }
                     self.find_work().await;
                     self.start_passes(&passes);
-                    self.report_lag();
+                    self.report_health();
                 }
             }
         }
@@ -146,18 +167,20 @@ impl Monitor {
             match self.context.stored_tenants().await {
                 Ok(tenants) => {
                     self.has_listed_tenants = true;
+                    self.listing.clear();
                     for tenant in &tenants {
                         self.slot(tenant);
                     }
                 }
-                Err(error) => self.context.report(None, "list the tenants", &error),
+                Err(error) => self.context.report(None, "list the tenants", error, &mut self.listing),
             }
         }
 
         let overlap = self.context.interval.min(feed::TIMEOUT);
         let round = self.context.services.feed.round(&self.cursor, overlap).await;
-        if let Some(error) = round.delay() {
-            self.context.report(None, "poll the ingesters", &error);
+        match round.delay() {
+            Some(error) => self.context.report(None, "poll the ingesters", error, &mut self.polling),
+            None => self.polling.clear(),
         }
         let received = self.cursor.time;
         for arrivals in round.arrivals() {
@@ -185,6 +208,8 @@ impl Monitor {
             tenant: Some(Box::new(Tenant::new(id.clone(), self.context.clone()))),
             inbox: Inbox::default(),
             due_since: Timestamp::MAX,
+            failure: None,
+            runs: 0,
         };
         Some(self.tenants.entry(id.clone()).or_insert_with(new_slot))
     }
@@ -194,6 +219,8 @@ impl Monitor {
             let Some(tenant) = &mut slot.tenant else { continue };
             tenant.receive(&mut slot.inbox);
             slot.due_since = tenant.due_since();
+            slot.failure = tenant.failure();
+            slot.runs = tenant.watched_runs();
 
             if let Some(mut tenant) = slot.tenant.take_if(|tenant| tenant.has_work()) {
                 passes.push(Box::pin(async move {
@@ -204,12 +231,17 @@ impl Monitor {
         }
     }
 
-    fn report_lag(&self) {
+    fn report_health(&self) {
         let now = self.context.services.clock.now();
-        let lag = self.tenants.values().map(|slot| now.since(slot.due_since.min(slot.inbox.cursor))).max();
-        self.context.metrics.lag.set(lag.unwrap_or_default().as_secs() as i64);
-        let runs = self.context.watch_memory.used() / tenant::WATCH_BYTES;
-        self.context.metrics.runs.set(runs as i64);
+        let lags = self.tenants.values().map(|slot| now.since(slot.due_since.min(slot.inbox.cursor)));
+        let lag = lags.max().unwrap_or_default();
+        self.context.metrics.lag.set(lag.as_secs() as i64);
+        self.context.metrics.runs.set(self.tenants.values().map(|slot| slot.runs as i64).sum());
+
+        let shared =
+            [&self.listing, &self.polling].into_iter().filter_map(|trouble| trouble.to_failure(None));
+        let failures = self.tenants.values().filter_map(|slot| slot.failure.clone()).chain(shared);
+        self.health.set(lag, failures.max_by_key(|failure| failure.since));
     }
 
     fn put_back(&mut self, tenant: Box<Tenant>) {

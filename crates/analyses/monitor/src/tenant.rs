@@ -4,6 +4,7 @@ mod catch_up;
 mod check;
 mod erasure;
 mod nodes;
+mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use skald_analysis::Analyzer;
 use skald_diagnosis::identity::{Identity, run_file};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, Timestamp, events};
 use skald_rpc::ingester::{Arrivals, StreamArrival};
 use skald_runs::events::Progress;
 use skald_runs::{Locator, RunKey};
@@ -20,18 +21,19 @@ use skald_runtime::memory::Reservation;
 use tokio::time::Instant;
 
 use self::nodes::NodeReview;
+use self::search::Searches;
 use crate::checkpoint::{Checkpoint, Checkpoints};
 use crate::context::Context;
+use crate::health::{Failure, Trouble};
+use crate::record::Record;
 use crate::tracker::Tracker;
 use crate::writer::{self, Entry};
 use crate::{Arrival, Backlogs, Novelty, Source};
 
 /// The memory of a typical tracker.
-pub(crate) const WATCH_BYTES: usize = 1 << 10;
+const WATCH_BYTES: usize = 1 << 10;
 /// Further runs wait in the backlog.
 const MAX_WATCHED_RUNS: usize = 20_000;
-/// While more old runs await their examination, no further past is searched. That leaves room for those that begin.
-const MAX_WAITING_OLD_RUNS: usize = MAX_WATCHED_RUNS / 4;
 /// Further streams are left to a search of their time ranges.
 const MAX_INBOX_STREAMS: usize = 50_000;
 /// The intervals after an event, and after any arrival, by which a checkpoint is saved. A later one only means more to catch up with.
@@ -68,8 +70,10 @@ pub(crate) struct Tenant {
     /// The cursor from which arrivals must be looked up in the table.
     missed_since: Option<Timestamp>,
     has_events: bool,
-    /// The last events that were written.
-    written: Option<Written>,
+    searches: Searches,
+    /// When a delete request that is too new to act on will be old enough.
+    deletes_due_at: Timestamp,
+    trouble: Trouble,
     nodes: NodeReview,
     /// When it was taken over with runs or stored logs.
     resumed_at: Option<Timestamp>,
@@ -80,31 +84,7 @@ pub(crate) struct Tenant {
 
 struct Watch {
     tracker: Tracker,
-    _memory: Reservation,
-}
-
-#[derive(Clone, Copy)]
-struct Written {
-    at: Timestamp,
-    timestamps: TimeRange,
-}
-
-/// How full the list of watched runs is.
-#[derive(Clone, Copy)]
-struct Occupancy {
-    waiting_old_runs: usize,
-    is_crowded: bool,
-}
-
-impl Occupancy {
-    /// Returns `true` if a pass that has searched `searched_days` may search a further day, which `is_news` or is old.
-    ///
-    /// A crowded tenant still gets one day in each pass, because live runs can keep it crowded for good.
-    fn allows_search(self, is_news: bool, searched_days: usize) -> bool {
-        let must_examine_first = !is_news && self.waiting_old_runs > MAX_WAITING_OLD_RUNS;
-        let has_had_its_day = self.is_crowded && searched_days > 0;
-        !must_examine_first && !has_had_its_day
-    }
+    memory: Reservation,
 }
 
 impl Inbox {
@@ -138,7 +118,9 @@ impl Tenant {
             searched_until: 0,
             missed_since: None,
             has_events: false,
-            written: None,
+            searches: Searches::default(),
+            deletes_due_at: Timestamp::MAX,
+            trouble: Trouble::default(),
             nodes: NodeReview::default(),
             resumed_at: None,
             passed_at: context.services.clock.now(),
@@ -156,7 +138,7 @@ impl Tenant {
         if std::mem::take(&mut inbox.has_gap) {
             self.missed_since.get_or_insert(progress.seen_until);
         }
-        if self.missed_since.is_none() && self.backlogs.get(Novelty::News).first().is_none() {
+        if self.missed_since.is_none() && !self.searches.has_news(&self.backlogs) {
             self.searched_until = progress.seen_until;
         }
         progress.seen_until = progress.seen_until.max(inbox.cursor);
@@ -194,6 +176,13 @@ impl Tenant {
 
     /// Returns the tracker of the run, which is `new` unless it has one. Without room, the run waits in the backlog.
     fn admit(&mut self, new: Tracker, novelty: Novelty) -> Option<&mut Tracker> {
+        let start = new.locator.first;
+        let tracker = self.watch(new, novelty)?;
+        tracker.add_novelty(novelty, start);
+        Some(tracker)
+    }
+
+    fn watch(&mut self, new: Tracker, novelty: Novelty) -> Option<&mut Tracker> {
         let key = new.locator.key.clone();
         if let Some(watch) = self.watched.get_mut(&key) {
             watch.tracker.locator.widen(&new.locator);
@@ -204,18 +193,27 @@ impl Tenant {
                 self.backlogs.get_mut(novelty).add(new.locator.times());
                 return None;
             };
-            self.watched.insert(key.clone(), Watch { tracker: new, _memory: memory });
+            self.watched.insert(key.clone(), Watch { tracker: new, memory });
         }
-        let tracker = &mut self.watched.get_mut(&key)?.tracker;
-        tracker.add_novelty(novelty);
-        Some(tracker)
+        Some(&mut self.watched.get_mut(&key)?.tracker)
+    }
+
+    pub(crate) fn watched_runs(&self) -> usize {
+        self.watched.len()
+    }
+
+    /// Returns the oldest failure that still lasts.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        let runs = self.watched.values().map(|watch| &watch.tracker.trouble);
+        let troubles = runs.chain([&self.trouble, &self.searches.trouble]);
+        troubles.filter_map(|trouble| trouble.to_failure(Some(&self.id))).max_by_key(|failure| failure.since)
     }
 
     /// Returns since when news have been waiting for the monitor, or a time in the future.
     pub(crate) fn due_since(&self) -> Timestamp {
-        let news = self.watched.values().filter(|watch| watch.tracker.is_news);
+        let news = self.watched.values().filter(|watch| watch.tracker.is_urgent());
         let runs = news.map(|watch| watch.tracker.due_at(self.context.interval));
-        let has_unsearched_news = self.backlogs.get(Novelty::News).first().is_some();
+        let has_unsearched_news = self.searches.has_news(&self.backlogs);
         let is_behind = self.progress.is_none() || self.missed_since.is_some();
         let tenant =
             [is_behind.then_some(self.passed_at), has_unsearched_news.then_some(self.searched_until)];
@@ -227,11 +225,12 @@ impl Tenant {
         // A message may be waiting for an event that a delete request has erased.
         let period = self.context.interval * if self.watched.is_empty() { UPKEEP } else { SAVE_AFTER_EVENT };
         let needs_upkeep = self.has_events && now.since(self.passed_at) > period;
-        let is_behind =
-            self.progress.is_none() || self.missed_since.is_some() || self.backlogs.ranges().next().is_some();
+        let is_behind = self.progress.is_none()
+            || self.missed_since.is_some()
+            || self.searches.is_due(&self.backlogs, now);
         is_behind
             || needs_upkeep
-            || self.written.is_some()
+            || self.deletes_due_at <= now
             || self.save_at <= now
             || self.nodes.is_due(now)
             || !self.due_runs().is_empty()
@@ -246,16 +245,21 @@ impl Tenant {
         let trackers = self.watched.values().map(|watch| &watch.tracker).filter(is_ready);
         let mut due: Vec<_> =
             trackers.filter(|tracker| tracker.due_at(self.context.interval) <= now).collect();
-        due.sort_by_cached_key(|tracker| (!tracker.is_news, tracker.waiting_since(self.context.interval)));
+        due.sort_by_cached_key(|tracker| {
+            (!tracker.is_urgent(), tracker.waiting_since(self.context.interval))
+        });
         due.into_iter().map(|tracker| tracker.locator.key.clone()).collect()
     }
 
     #[tracing::instrument(name = "monitor::pass", level = "debug", parent = None, skip_all, fields(tenant = %self.id))]
     pub(crate) async fn pass(&mut self) {
         match self.try_pass().await {
-            Ok(()) => self.passed_at = self.now(),
+            Ok(()) => {
+                self.passed_at = self.now();
+                self.trouble.clear();
+            }
             Err(error) if error.kind == Kind::Cancelled => {}
-            Err(error) => self.context.report(Some(&self.id), "examine runs", &error),
+            Err(error) => self.context.report(Some(&self.id), "examine runs", error, &mut self.trouble),
         }
     }
 
@@ -273,7 +277,7 @@ impl Tenant {
         if had_events {
             self.notice_deletes().await?;
         } else if let Some(progress) = &mut self.progress {
-            progress.deletes_until = context.services.clock.now();
+            progress.deletes_until = context.services.clock.now().minus(erasure::MAX_DELETE_DELAY);
         }
         if let Some(cursor) = self.missed_since {
             self.add_missed_blocks(cursor).await?;
@@ -293,57 +297,44 @@ impl Tenant {
         searched
     }
 
-    /// Searches a day at a time while there is room for its runs: news first, and then the newest day.
-    async fn search_backlog(&mut self, deadline: Instant) -> Result<()> {
-        let mut searched_days = 0;
-        for novelty in Novelty::BY_URGENCY {
-            while self.occupancy().allows_search(novelty == Novelty::News, searched_days)
-                && let Some(range) = self.backlogs.get_mut(novelty).pop_day()
-            {
-                let result = self.search(range, novelty).await;
-                self.unless_permanent(result, "find runs")
-                    .inspect_err(|_| self.backlogs.get_mut(novelty).add(range))?;
-                self.backlogs.get_mut(Novelty::History).remove(range);
-                self.request_save(self.context.interval * SAVE_AFTER_EVENT);
-                searched_days += 1;
-                if Instant::now() >= deadline {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn occupancy(&self) -> Occupancy {
-        Occupancy { waiting_old_runs: self.waiting_old_runs().count(), is_crowded: self.is_crowded() }
-    }
-
     /// Returns the runs that are no news, and await their first examination.
     fn waiting_old_runs(&self) -> impl Iterator<Item = &Tracker> {
         self.watched.values().map(|watch| &watch.tracker).filter(|run| {
-            !run.is_news && run.records.is_empty() && run.due_at(self.context.interval) < Timestamp::MAX
+            !run.is_urgent() && run.is_unrecorded() && run.due_at(self.context.interval) < Timestamp::MAX
         })
     }
 
+    /// Returns `true` if there is room for `count` more runs.
+    fn has_room(&self, count: usize) -> bool {
+        self.watched.len() + count <= MAX_WATCHED_RUNS
+            && self.context.watch_memory.try_reserve(count * WATCH_BYTES).is_some()
+    }
+
     fn is_crowded(&self) -> bool {
-        self.watched.len() > MAX_WATCHED_RUNS / 2
-            || self.context.watch_memory.try_reserve(MAX_WATCHED_RUNS / 4 * WATCH_BYTES).is_none()
+        self.watched.len() > MAX_WATCHED_RUNS / 2 || !self.has_room(MAX_WATCHED_RUNS / 4)
     }
 
     async fn check_due_runs(&mut self, started: Instant) {
         let interval = self.context.interval;
         for key in self.due_runs() {
             let Some(mut watch) = self.watched.remove(&key) else { continue };
-            if let Err(error) = self.check(&mut watch.tracker).await {
-                // The event may have been stored.
-                watch.tracker.doubt_records();
-                watch.tracker.retry_at =
-                    self.now().plus(interval * if error.kind == Kind::InvalidArgument { UPKEEP } else { 2 });
-                self.context.report(Some(&self.id), "examine a run", &error);
+            let tracker = &mut watch.tracker;
+            match self.check(tracker).await {
+                Ok(()) => tracker.trouble.clear(),
+                Err(error) => {
+                    // The events may have been stored.
+                    tracker.doubt_records();
+                    let pause = if error.kind == Kind::InvalidArgument { UPKEEP } else { 2 };
+                    tracker.retry_at = self.now().plus(interval * pause);
+                    self.context.report(Some(&self.id), "examine a run", error, &mut tracker.trouble);
+                }
+            }
+            if !watch.memory.try_grow_to(tracker.memory_bytes()) {
+                tracker.records.values_mut().for_each(Record::shed);
             }
 
             // Leave time to return before the next poll.
-            let share = if watch.tracker.is_news { 0.95 } else { BACKGROUND_SHARE };
+            let share = if tracker.is_urgent() { 0.95 } else { BACKGROUND_SHARE };
             self.watched.insert(key, watch);
             if started.elapsed() >= interval.mul_f64(share) {
                 break;
@@ -366,7 +357,7 @@ impl Tenant {
         let Some(progress) = self.progress.clone() else { return Ok(()) };
         let checkpoint = Checkpoint {
             progress,
-            backlogs: self.backlogs.clone(),
+            backlogs: self.searches.unsearched(&self.backlogs),
             has_events: self.has_events,
             runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
         };
@@ -379,7 +370,7 @@ impl Tenant {
             let mut progress = checkpoint.progress;
             let times =
                 self.waiting_old_runs().map(|run| run.locator.times()).reduce(|all, times| all.hull(&times));
-            let unread = self.backlogs.ranges().chain(times);
+            let unread = checkpoint.backlogs.ranges().chain(times);
             progress.backlog = unread.map(|range| [range.start, range.end]).collect();
 
             let labels = Labels::from_pairs([(events::LABEL, events::RUN_MONITOR)]);
@@ -392,9 +383,11 @@ impl Tenant {
     /// Has the next pass load the checkpoint that another ruler has written. The runs that only this one knows are looked for again.
     fn start_over(&mut self) -> Error {
         let mut fresh = Self::new(self.id.clone(), self.context.clone());
-        fresh.backlogs = std::mem::take(&mut self.backlogs);
+        fresh.backlogs = self.searches.unsearched(&self.backlogs);
         for watch in self.watched.values() {
-            fresh.backlogs.get_mut(watch.tracker.novelty()).add(watch.tracker.locator.times());
+            for (novelty, times) in watch.tracker.times_by_novelty() {
+                fresh.backlogs.get_mut(novelty).add(times);
+            }
         }
         *self = fresh;
         Error::new(Kind::Cancelled, "the checkpoint has changed")
@@ -407,15 +400,13 @@ impl Tenant {
         writer::write(&self.context, &self.id, entries).await
     }
 
-    /// Passes on an error that ends the pass. Another one would recur, so it is reported, and its subject is skipped.
-    fn unless_permanent<T>(&self, result: Result<T>, action: &str) -> Result<Option<T>> {
+    /// Passes on an error that ends the pass. Another one would recur, so it is logged, and its subject is skipped.
+    fn unless_permanent<T>(&self, result: Result<T>, action: &'static str) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::LimitExceeded | Kind::Cancelled) => {
-                Err(error)
-            }
+            Err(error) if is_transient(&error) => Err(error),
             Err(error) => {
-                self.context.report(Some(&self.id), action, &error);
+                self.context.report(Some(&self.id), action, error, &mut Trouble::default());
                 Ok(None)
             }
         }
@@ -430,24 +421,6 @@ impl Tenant {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn too_many_waiting_old_runs_stop_only_the_search_of_old_days() {
-        let waiting = |waiting_old_runs| Occupancy { waiting_old_runs, is_crowded: false };
-        assert!(waiting(MAX_WAITING_OLD_RUNS).allows_search(false, 3));
-        assert!(!waiting(MAX_WAITING_OLD_RUNS + 1).allows_search(false, 0));
-        assert!(waiting(MAX_WAITING_OLD_RUNS + 1).allows_search(true, 3));
-    }
-
-    #[test]
-    fn crowded_tenant_searches_one_day_in_each_pass() {
-        let crowded = Occupancy { waiting_old_runs: 0, is_crowded: true };
-        for is_news in [false, true] {
-            assert!(crowded.allows_search(is_news, 0));
-            assert!(!crowded.allows_search(is_news, 1));
-        }
-    }
+fn is_transient(error: &Error) -> bool {
+    matches!(error.kind, Kind::Unavailable | Kind::LimitExceeded | Kind::Cancelled)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_diagnosis::identity::{is_events, is_process, is_reports};
-use skald_diagnosis::{MIN_HANG_TIME, Run, Status};
+use skald_diagnosis::{MIN_HANG_TIME, RETRY_GRACE, Run, Status, Verdict};
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 use skald_rpc::ingester::StreamArrival;
@@ -22,12 +22,14 @@ use skald_runs::Locator;
 use skald_runs::events::STATUS_INTERVAL;
 
 use crate::Novelty;
-use crate::lifecycle::Phase;
+use crate::health::Trouble;
+use crate::lifecycle::{Milestone, Phase};
+use crate::record::Record;
 
 /// An exception is a failure after 45 seconds without a step.
 const SETTLING: f64 = 4.5;
-/// A crash loop gets a new event after this long, which is just more than a subscription waits before it repeats a failure.
-const CRASH_LOOP_PERIOD: Duration = Duration::from_mins(16);
+/// The report of a retry arrives within this time.
+const DELIVERY: Duration = Duration::from_secs(2);
 /// A silent run is examined each minute, and any other that is open each 5 minutes. Both slow down with time.
 const SILENT_PERIOD: u32 = 6;
 const ROUTINE_PERIOD: u32 = 30;
@@ -44,16 +46,18 @@ pub(crate) struct Tracker {
     pub(crate) locator: Locator,
     /// The timestamp from which its trials are open or have new lines.
     pub(crate) since: Timestamp,
-    /// What the events say, by the hash of the key of each trial.
+    /// What the events say, by the hash of the key of each trial. Checkpoints of release 0.4 have another `records`.
+    #[serde(rename = "trials")]
     pub(crate) records: BTreeMap<u64, Record>,
-    /// The time up to which the [intermissions](skald_diagnosis::Job::intermissions) have been examined, by the same hash.
-    pub(crate) intermissions: BTreeMap<u64, Timestamp>,
-    /// Whether its events get the present time, so that they are told.
+    /// Whether some of its entries were news.
     pub(crate) is_news: bool,
-    /// Whether some of its lines were [doubtful](Novelty::Doubtful).
+    /// The timestamp from which they are. What only older entries show is history.
+    news_since: Timestamp,
+    /// The same for [doubtful](Novelty::Doubtful) entries.
     is_doubtful: bool,
-    /// The ends of the trials that have no later line were told before the last delete request.
-    told_until: Option<Timestamp>,
+    doubtful_since: Timestamp,
+    /// Whether it was only found again, and its events most likely account for all its entries.
+    pub(crate) is_recheck: bool,
     /// How far the clock of its lines is behind, in nanoseconds.
     skew: i64,
     /// The timestamp of its newest line, and when that arrived.
@@ -77,18 +81,8 @@ pub(crate) struct Tracker {
     /// When to try again after a failure.
     #[serde(skip)]
     pub(crate) retry_at: Timestamp,
-}
-
-/// The latest event of a run.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) phase: Phase,
-    pub(crate) time: Timestamp,
-    /// A hash of all that an event is written for.
-    pub(crate) digest: Option<u64>,
-    /// Whether the event may have been erased or superseded.
     #[serde(skip)]
-    pub(crate) is_doubted: bool,
+    pub(crate) trouble: Trouble,
 }
 
 impl Tracker {
@@ -105,22 +99,75 @@ impl Tracker {
         }
     }
 
-    pub(crate) fn add_novelty(&mut self, novelty: Novelty) {
-        self.is_news |= novelty == Novelty::News;
-        self.is_doubtful |= novelty == Novelty::Doubtful;
+    /// Returns the novelty of what the entries up to `timestamp` show.
+    pub(crate) fn novelty_at(&self, timestamp: Timestamp) -> Novelty {
+        if self.is_news && timestamp >= self.news_since {
+            Novelty::News
+        } else if self.is_doubtful && timestamp >= self.doubtful_since {
+            Novelty::Doubtful
+        } else {
+            Novelty::History
+        }
+    }
+
+    /// Returns the times in which it has entries of each novelty.
+    pub(crate) fn times_by_novelty(&self) -> impl Iterator<Item = (Novelty, TimeRange)> {
+        let from = |start| self.locator.times().intersect(&TimeRange::new(start, Timestamp::MAX));
+        let news = self.is_news.then(|| (Novelty::News, from(self.news_since)));
+        let doubtful = self.is_doubtful.then(|| (Novelty::Doubtful, from(self.doubtful_since)));
+        news.into_iter().chain(doubtful).chain([(Novelty::History, self.locator.times())])
+    }
+
+    /// Notes that entries with `novelty` have arrived, of which none is older than `start`.
+    pub(crate) fn add_novelty(&mut self, novelty: Novelty, start: Timestamp) {
+        let (has_any, since) = match novelty {
+            Novelty::News => (&mut self.is_news, &mut self.news_since),
+            Novelty::Doubtful => (&mut self.is_doubtful, &mut self.doubtful_since),
+            Novelty::History => return,
+        };
+        *since = if *has_any { start.min(*since) } else { start };
+        *has_any = true;
+    }
+
+    /// Once all is recorded, a change that no arrival explains comes from deleted lines, and is no news.
+    pub(crate) fn close_news(&mut self) {
+        if self.requested_at.is_none()
+            && !self.records.is_empty()
+            && self.records.values().all(Record::has_ended)
+        {
+            self.news_since = self.locator.last.saturating_add(1);
+            self.doubtful_since = self.news_since;
+        }
+    }
+
+    /// Returns `true` if somebody may be waiting for its events.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.is_news && !self.is_recheck
+    }
+
+    fn phases(&self) -> impl Iterator<Item = Phase> + Clone {
+        self.records.values().filter_map(Record::phase)
+    }
+
+    /// Returns `true` if it has had no event yet.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        self.phases().next().is_none()
+    }
+
+    fn note_change(&mut self, times: TimeRange) {
+        for record in self.records.values_mut() {
+            record.note_change(times);
+        }
     }
 
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
-        self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
+        self.is_recheck = false;
+        self.note_change(arrival.times);
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
-            // The reports of a job can arrive after those of later jobs, for example from a spool.
-            for examined in self.intermissions.values_mut() {
-                *examined = arrival.times.start.min(*examined);
-            }
             // Even a repeated report is news if nothing was thought to be running.
-            let is_over = |record: &Record| record.phase.has_ended || record.phase.status == Status::Lost;
-            if arrival.has_alarm || self.records.values().all(is_over) {
+            let is_over = |phase: Phase| phase.has_ended || phase.status == Status::Lost;
+            if arrival.has_alarm || self.phases().all(is_over) {
                 // Its last lines may come from another agent.
                 self.report_at = now;
                 self.request(now.plus(interval / 2));
@@ -150,6 +197,7 @@ impl Tracker {
     /// Notes lines that a search of the table has found.
     pub(crate) fn add_found(&mut self, times: TimeRange, interval: Duration, now: Timestamp) {
         self.found_at = now;
+        self.note_change(times);
         self.ends_with_step = false;
         self.newest = self.newest.max(times.end - 1);
         self.add_lines(times, interval, self.line_at.max(times.end.min(now)));
@@ -166,7 +214,7 @@ impl Tracker {
         if self.newest.since(arrived) > LONG_SILENCE / 2 {
             self.skew = self.skew.min(arrived - self.newest);
         }
-        if self.records.values().all(|record| record.phase.status != Status::Running) {
+        if self.phases().all(|phase| phase.status != Status::Running) {
             self.request(arrived.plus(interval.mul_f64(SETTLING)));
         }
     }
@@ -204,32 +252,51 @@ impl Tracker {
         self.requested_at = Some(self.requested_at.map_or(time, |earlier| earlier.min(time)));
     }
 
-    /// Stops trusting what is remembered of its events.
+    /// Has its events recalled at the next examination.
     pub(crate) fn doubt_records(&mut self) {
         for record in self.records.values_mut() {
-            record.is_doubted = true;
+            record.is_recalled = false;
         }
     }
 
-    /// Has the events written again that a delete request may have erased. No rule may have seen those from `unseen_since` on.
-    pub(crate) fn note_delete(&mut self, unseen_since: Timestamp, now: Timestamp) {
-        for record in self.records.values_mut() {
-            if record.time >= unseen_since {
-                record.time = record.time.max(now);
-            } else if record.phase.has_ended {
-                self.told_until = self.told_until.max(Some(record.time.min(self.since)));
-            }
+    /// Has the events of the records written again for which `is_erased` returns `true`, given the key.
+    pub(crate) fn note_erasure(&mut self, is_erased: impl Fn(u64, &Record) -> bool, now: Timestamp) {
+        let mut has_erased = false;
+        for (_, record) in self.records.iter_mut().filter(|(key, record)| is_erased(**key, record)) {
+            record.note_erasure();
+            has_erased = true;
         }
-        self.doubt_records();
-        self.request(now);
+        if has_erased {
+            self.since = self.locator.first;
+            self.request(now);
+        }
     }
 
-    /// Returns `true` if a trial with `record`, whose lines end at `last`, is in `phase` only because deleted lines have changed its
-    /// outcome, or the way in which its process is split into trials.
-    pub(crate) fn is_retold(&self, record: Option<Record>, phase: Phase, last: Timestamp) -> bool {
-        let has_changed =
-            |record: Record| record.phase.has_ended && (record.phase != phase || record.time < last);
-        Some(last) <= self.told_until && record.is_none_or(has_changed)
+    /// Returns `true` if its events say that it has not ended.
+    pub(crate) fn is_open(&self) -> bool {
+        self.phases().any(|phase| !phase.has_ended)
+    }
+
+    /// Returns from when on no retry can make the end in `verdict` harmless.
+    pub(crate) fn retry_deadline(&self, verdict: &Verdict, now: Timestamp) -> Timestamp {
+        if !verdict.may_be_retried {
+            return Timestamp::MIN;
+        }
+        // The clock of the run may be ahead.
+        let end =
+            if verdict.times.end <= now { verdict.times.end } else { self.report_at.max(self.found_at) };
+        end.plus(RETRY_GRACE + DELIVERY)
+    }
+
+    /// Returns from when on the silence of one execution can be believed, which was first seen at `since`.
+    pub(crate) fn silence_settled_at(since: Timestamp, interval: Duration) -> Timestamp {
+        since.plus(interval.mul_f64(SETTLING))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + 2 * self.locator.query.len()
+            + self.records.values().map(Record::memory_bytes).sum::<usize>()
     }
 
     /// Returns when it is to be examined, or the largest time.
@@ -242,10 +309,18 @@ impl Tracker {
             due = due.min(self.line_at.plus(quiet));
         }
 
-        let open = self.records.values().filter(|record| !record.phase.has_ended);
-        let Some(oldest_event) = open.clone().map(|record| record.time).min() else { return due };
+        let has_open_executions = self.records.values().any(|record| record.has_open_executions);
+        // The steps of one execution or trial hide the silence of another.
+        let while_hidden = interval * 2 * SILENT_PERIOD;
+        if has_open_executions {
+            due = due.min(self.examined_at.plus(while_hidden));
+        }
+
+        let open =
+            self.records.values().filter_map(|record| record.latest).filter(|own| !own.state.phase.has_ended);
+        let Some(oldest_event) = open.clone().map(|latest| latest.stamp.time).min() else { return due };
         let status_due = oldest_event.plus(STATUS_INTERVAL).max(self.examined_at.plus(interval));
-        let is_idle = |record: &Record| match record.phase.status {
+        let is_idle = |latest: Milestone| match latest.state.phase.status {
             Status::Running => self.line_at == 0,
             status => matches!(status, Status::Waiting | Status::Retrying),
         };
@@ -260,9 +335,8 @@ impl Tracker {
         let last_line = self.newest.saturating_add(self.skew).max(self.locator.first);
         let last_work = if self.step_at == 0 { last_line } else { last_line.min(self.step_at) };
         let while_silent = (interval * SILENT_PERIOD).max(self.examined_at.since(last_work) / 20);
-        // The steps of one trial hide the silence of another.
         let routine = if open.count() > 1 {
-            interval * 2 * SILENT_PERIOD
+            while_hidden
         } else {
             (interval * ROUTINE_PERIOD).max(self.locator.last.since(self.locator.first) / 12)
         };
@@ -310,29 +384,22 @@ impl Tracker {
         since.plus(interval.mul_f64(SETTLING))
     }
 
-    /// Like [`Self::settled_at`], for a crash loop whose latest event is `record`. Its first failure is believed at once, because its reports
-    /// may never pause. After that, each round would look like a recovery or another failure, so changes wait until the loop pauses.
-    pub(crate) fn loop_settled_at(
-        &self,
-        phase: Phase,
-        record: Option<Record>,
-        interval: Duration,
-    ) -> Option<Timestamp> {
-        match record.filter(|record| record.phase.status == Status::Failed) {
-            Some(record) => {
-                Some(record.time.plus(CRASH_LOOP_PERIOD).min(self.report_at.plus(interval * SILENT_PERIOD)))
-            }
-            None => (phase.status == Status::Failed).then_some(0),
-        }
-    }
-
     /// Records an examination. `held_until` is set if it has found a change that has not settled.
     pub(crate) fn set_examined(&mut self, held_until: Option<Timestamp>, now: Timestamp) {
         self.examined_at = now;
         self.has_new_lines = false;
         self.requested_at = held_until;
         self.held_at = held_until.and(self.held_at.or(Some(now)));
-        self.records.retain(|_, record| !record.phase.has_ended || now.since(record.time) < PROCESS_MEMORY);
+        self.is_recheck = false;
+        let is_recent = |latest: Milestone| now.since(latest.stamp.time) < PROCESS_MEMORY;
+        if self.records.len() > 1 {
+            self.records.retain(|_, record| !record.has_ended() || record.latest.is_some_and(is_recent));
+        }
+    }
+
+    /// Returns `true` if only a silence or a routine can make it due.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.requested_at.is_none() && self.examined_at > 0 && self.alarm_at < self.examined_at
     }
 
     /// Returns `true` if nothing is due, and it need no longer be remembered.
@@ -350,9 +417,16 @@ mod tests {
     use skald_model::time::MINUTE;
 
     use super::*;
+    use crate::lifecycle::{Stamp, State};
 
     const FAILED: Phase = Phase { status: Status::Failed, has_ended: true, needs_action: false };
-    const STOPPED: Phase = Phase { status: Status::Stopped, has_ended: true, needs_action: false };
+
+    fn record(phase: Phase) -> Record {
+        let stamp = Stamp { time: 1, is_history: false, is_late: false };
+        let mut record = Record::default();
+        record.latest = Some(Milestone { state: State::new(&Run::default(), phase), stamp, execution: None });
+        record
+    }
 
     #[test]
     fn one_arrival_from_the_future_sets_the_clock_of_the_run() {
@@ -383,7 +457,7 @@ mod tests {
     fn a_waiting_run_is_examined_only_when_its_reports_stop() {
         let interval = Duration::from_secs(10);
         let phase = Phase { status: Status::Waiting, has_ended: false, needs_action: false };
-        let record = Record { phase, time: 1, digest: None, is_doubted: false };
+        let record = record(phase);
         let mut tracker = Tracker { report_at: 1, records: [(0, record)].into(), ..Tracker::default() };
         tracker.locator.last = Timestamp::default().plus(Duration::from_mins(20));
         assert_eq!(tracker.due_at(interval), tracker.locator.last.plus(MIN_HANG_TIME + interval));
@@ -405,7 +479,7 @@ mod tests {
             late_at: 0,
         };
         for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
-            let record = Record { phase, time: 1, digest: None, is_doubted: false };
+            let record = record(phase);
             let mut tracker = Tracker { records: [(0, record)].into(), ..Tracker::default() };
             tracker.add_arrival(&repetition, interval, MINUTE);
             assert_eq!(tracker.requested_at.is_some(), phase.has_ended);
@@ -413,37 +487,15 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_loop_is_recorded_at_once_and_again_after_a_pause_or_a_period() {
-        let settled_at = |report_at, record| {
-            Tracker { report_at, ..Tracker::default() }.loop_settled_at(
-                FAILED,
-                record,
-                Duration::from_secs(10),
-            )
-        };
-        let record = Record { phase: FAILED, time: MINUTE, digest: None, is_doubted: false };
-        assert_eq!(settled_at(MINUTE, None), Some(0));
-        assert_eq!(settled_at(3 * MINUTE, Some(record)), Some(4 * MINUTE));
-        assert_eq!(settled_at(30 * MINUTE, Some(record)), Some(17 * MINUTE));
-    }
+    fn after_its_end_only_an_arrival_makes_a_change_news() {
+        let mut tracker = Tracker { records: [(0, record(FAILED))].into(), ..Tracker::default() };
+        tracker.locator.last = 100;
+        tracker.add_novelty(Novelty::News, 50);
+        assert_eq!([40, 50].map(|time| tracker.novelty_at(time)), [Novelty::History, Novelty::News]);
 
-    #[test]
-    fn only_an_end_that_a_delete_has_changed_is_retold() {
-        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
-        let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
-        tracker.note_delete(200, 300);
-
-        assert!(tracker.is_retold(None, FAILED, 100), "the trial has another key");
-        assert!(tracker.is_retold(Some(Record { phase: STOPPED, ..record }), FAILED, 100));
-        assert!(!tracker.is_retold(Some(record), FAILED, 100), "the event keeps its time");
-        assert!(!tracker.is_retold(None, FAILED, 101), "the trial is new");
-    }
-
-    #[test]
-    fn end_that_no_rule_may_have_seen_is_told_after_a_delete() {
-        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
-        let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
-        tracker.note_delete(105, 300);
-        assert!(!tracker.is_retold(None, FAILED, 100));
+        tracker.close_news();
+        assert_eq!(tracker.novelty_at(100), Novelty::History);
+        tracker.add_novelty(Novelty::News, 10);
+        assert_eq!(tracker.novelty_at(40), Novelty::News);
     }
 }

@@ -1,21 +1,19 @@
 //! Diagnoses the runs that a request or the monitor has resolved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identity::EVENT_STREAM;
 use skald_diagnosis::{Accounting, Job, KnownFailures, Run, RunReport, Status, Task, Worker};
-use skald_formats::state_report::{self, State};
-use skald_model::time::TimestampExt as _;
 use skald_model::{Cancellation, Result, TenantLimits, Timestamp};
-use skald_records::origin::Part;
 use skald_rpc::memory::RequestMemory;
 
-use crate::candidate::{add_matcher, none_of};
-use crate::reader::{Depth, Examined, Reader, job};
+use crate::description::Description;
+use crate::executions::{Known, Survey};
+use crate::reader::{Depth, Examined, job};
 use crate::resolve::Resolved;
+use crate::scope::{self, Diagnoser};
 use crate::{MAX_CONCURRENT_DIAGNOSES, site};
 
 /// The page of a DAG run gives the causes of this many failed tasks.
@@ -34,6 +32,17 @@ pub(crate) struct Evaluator {
     levels_warning: Option<String>,
     mlflow_url: String,
     now: Timestamp,
+}
+
+/// A diagnosed run.
+pub(crate) struct Evaluation {
+    pub(crate) diagnoser: Diagnoser,
+    /// The diagnosis of all lines of its newest job.
+    pub(crate) examined: Examined,
+    /// Its status and cause are those of the execution that decides.
+    pub(crate) description: Description,
+    /// `None` if it has no state reports.
+    pub(crate) survey: Option<Survey>,
 }
 
 impl Evaluator {
@@ -76,9 +85,9 @@ impl Evaluator {
                 }
                 Some(Err(error)) => {
                     warnings.push(format!("some runs could not be diagnosed: {}", error.message));
-                    name_run(candidate)
+                    scope::name(candidate)
                 }
-                None => name_run(candidate),
+                None => scope::name(candidate),
             };
             self.analyzer.memory.charge(memory_bytes(&run))?;
             runs.push(run);
@@ -87,27 +96,35 @@ impl Evaluator {
     }
 
     pub(crate) async fn report(&self, run: &Resolved, depth: Depth) -> Result<RunReport> {
-        let mut examined = self.examine(run, depth).await?;
+        let Evaluation { mut examined, description, survey, .. } =
+            Box::pin(self.evaluate(run.clone(), depth, &Known::default())).await?;
         if depth == Depth::Full {
             Box::pin(self.describe_tasks(run, &mut examined.diagnosis.tasks)).await?;
         }
+        if let Some(unread) = survey.map(|survey| survey.unread).filter(|unread| *unread > 0) {
+            let id = &description.run.id;
+            let warning = format!(
+                "{unread} executions of {id} have logged errors, but have only the status of their reports"
+            );
+            examined.collected.warnings.push(warning);
+        }
 
-        let named = name_run(run);
         let memory = self.analyzer.memory.clone();
         self.analyzer
             .compute(move |cancellation| {
-                let run = describe_run(&examined, examined.to_run(), named);
-                let workers = match depth {
-                    // A list shows no workers, and their queries take time that is quadratic in their number.
-                    Depth::Status | Depth::List => Vec::new(),
-                    Depth::Full => describe_workers(&examined, &run.context_query, &memory, cancellation)?,
+                let Description { run, findings, .. } = description;
+                // A list shows no workers, and their queries take time that is quadratic in their number.
+                let workers = if depth == Depth::Full {
+                    describe_workers(&examined, &run.context_query, &memory, cancellation)?
+                } else {
+                    Vec::new()
                 };
                 let Examined { collected, diagnosis, .. } = examined;
                 let mut warnings = collected.warnings;
                 if depth == Depth::Full {
                     warnings.extend(diagnosis.hints);
                 }
-                Ok(RunReport { run, findings: diagnosis.findings, workers, tasks: diagnosis.tasks, warnings })
+                Ok(RunReport { run, findings, workers, tasks: diagnosis.tasks, warnings })
             })
             .await
     }
@@ -127,8 +144,8 @@ impl Evaluator {
                 .for_failure()
                 .resolve_try(&self.analyzer, run.locator.clone(), Some(failed.clone()))
                 .await?;
-            let cause =
-                Box::pin(self.examine_scope(&own, Depth::List)).await?.diagnosis.findings.into_iter().next();
+            let (_, examined) = Box::pin(self.examine(own, None, Depth::List)).await?;
+            let cause = examined.diagnosis.findings.into_iter().next();
             causes.extend(cause.map(|cause| (&failed.latest.report.part, cause.message)));
         }
         for task in tasks {
@@ -139,107 +156,86 @@ impl Evaluator {
         Ok(())
     }
 
-    pub(crate) async fn examine(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
-        let mut examined = Box::pin(self.examine_scope(run, depth)).await?;
+    /// Diagnoses `run`, and as many of its executions as its status and `depth` need.
+    pub(crate) async fn evaluate(&self, run: Resolved, depth: Depth, known: &Known) -> Result<Evaluation> {
+        let mut executions = None;
+        if run.dag.is_none() && !run.scope.shares_processes {
+            let found = job::executions(&self.analyzer, &run.candidate, run.range).await?;
+            executions = found.map(|(executions, memory)| (Arc::new(executions), memory));
+        }
+        let job = match executions.as_ref().map(|(executions, _)| executions.clone()) {
+            Some(executions) => Some(self.analyzer.compute(move |_| Ok(executions.job())).await?),
+            None => None,
+        };
+
+        let (diagnoser, mut examined) = Box::pin(self.examine(run, job, depth)).await?;
         // The scope of a DAG run has the lines of only one try.
-        if let Some(query) = run.dag.as_ref().and_then(|dag| dag.query(None)) {
-            let all = Selection { query, range: run.locator.times() };
+        if let Some(query) = diagnoser.run.dag.as_ref().and_then(|dag| dag.query(None)) {
+            let all = Selection { query, range: diagnoser.run.locator.times() };
             examined.collected.line_count = self.analyzer.count(&all).await?;
         }
-        Ok(examined)
+        let named = diagnoser.name();
+        let described = self.analyzer.compute(move |_| Ok((Description::new(&examined, named), examined)));
+        let (whole, examined) = described.await?;
+        let Some((executions, memory)) = executions else {
+            return Ok(Evaluation { diagnoser, examined, description: whole, survey: None });
+        };
+
+        let mut survey = Survey::new(&diagnoser, executions, memory);
+        Box::pin(survey.read(&diagnoser, &whole, depth, known)).await?;
+        let summaries = survey.summaries(&diagnoser, &whole, depth);
+        let decisive = survey.decisive.and_then(|index| survey.descriptions.get(&index));
+        let mut description = match decisive.filter(|own| own.run.is_incident()) {
+            Some(own) => whole.decided_by(own),
+            None => whole,
+        };
+        description.run.executions = summaries;
+        description.run.total_executions = survey.total();
+        Ok(Evaluation { diagnoser, examined, description, survey: Some(survey) })
     }
 
-    async fn examine_scope(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
-        let Resolved { candidate, scope, dag, .. } = run;
-        let mut job = None;
-        if let Some(dag) = dag {
+    /// Diagnoses all lines of `run` together. `job` is what its state reports say.
+    async fn examine(
+        &self,
+        run: Resolved,
+        mut job: Option<Job>,
+        depth: Depth,
+    ) -> Result<(Diagnoser, Examined)> {
+        if let Some(dag) = &run.dag {
             job = dag.workflow.to_job(dag.focus.as_ref(), dag.link.clone(), self.now);
-        } else if !scope.shares_processes {
-            job = job::from_reports(&self.analyzer, candidate, run.range).await?;
         }
-        let job = job.or_else(|| self.accounting.job(candidate.only_job()?));
-
-        let mut context = scope.context.clone();
-        if candidate.reports_query().is_some() {
-            // Kubernetes' events and the exits of containers only repeat what a report says.
-            let is_reported = job.as_ref().is_some_and(|job| job.latest().state != State::Ended);
-            let mut streams = BTreeSet::from([state_report::LABEL_VALUE]);
-            if is_reported {
-                streams.insert(EVENT_STREAM);
-            }
-            context.query = add_matcher(&context.query, &none_of(state_report::LABEL, &streams));
-        }
-        if let Some(sidecars) = job.as_ref().map(Job::sidecars).filter(|sidecars| !sidecars.is_empty()) {
-            for name in Part::Container.names() {
-                context = context.with_stages(&format!("| {}", none_of(name, sidecars)));
-            }
-        }
-        if let Some(submitted) = job.as_ref().and_then(|job| job.reused_at) {
-            context.range.start = context.range.start.max(submitted.min(context.range.end - 1));
-        }
-        let reader = Reader {
-            analyzer: &self.analyzer,
-            run: candidate,
-            site: &self.site,
-            mlflow_url: &self.mlflow_url,
-            context: &context,
-            counts_named_lines: scope.query != scope.context.query,
-            depth,
+        let job = job.or_else(|| self.accounting.job(run.candidate.only_job()?));
+        let diagnoser = Diagnoser {
+            analyzer: self.analyzer.clone(),
+            site: self.site.clone(),
+            mlflow_url: self.mlflow_url.clone(),
             now: self.now,
+            lines: scope::lines(&run, job.as_ref()),
+            run,
         };
-        let mut examined = Box::pin(reader.examine(job)).await?;
+
+        let mut examined = diagnoser.examine(diagnoser.lines.clone(), job, depth).await?;
         if !examined.collected.is_complete {
             examined.collected.warnings.extend(self.levels_warning.clone());
         }
-
-        if let Some(dag) = dag {
+        if let Some(dag) = &diagnoser.run.dag {
             dag.workflow.complete(&mut examined.diagnosis, dag.focus.as_ref(), self.now);
         }
 
         // A sweep ends its poor trials early.
-        if run.is_superseded && matches!(examined.diagnosis.status, Status::Lost | Status::Running) {
+        if diagnoser.run.is_superseded && matches!(examined.diagnosis.status, Status::Lost | Status::Running)
+        {
             examined.diagnosis.status = Status::Stopped;
             examined.diagnosis.findings.retain(|finding| finding.recovered);
         }
-        Ok(examined)
+        Ok((diagnoser, examined))
     }
 }
 
 pub(crate) fn memory_bytes(run: &Run) -> usize {
     size_of::<Run>()
-        + QUERY_COPIES * run.context_query.len()
-        + SETTING_BYTES * (run.facts.settings.len() + run.nodes.len())
-}
-
-/// Returns the run as it was discovered, with its queries.
-pub(crate) fn name_run(Resolved { candidate, scope, dag, locator, .. }: &Resolved) -> Run {
-    let mut run =
-        Run { query: scope.query.clone(), context_query: scope.context.query.clone(), ..candidate.to_run() };
-    if let Some(dag) = dag {
-        run.query = dag.query(None).unwrap_or_else(|| dag.mentions());
-        run.context_query.clone_from(&run.query);
-        run.service = dag.service();
-        run.last.0 = locator.last;
-        run.facts.duration_seconds = Some(locator.last.since(locator.first).as_secs_f64());
-    }
-    run
-}
-
-/// Combines what the diagnosis and the discovery know about a run.
-pub(crate) fn describe_run(examined: &Examined, mut diagnosed: Run, named: Run) -> Run {
-    diagnosed.facts.duration_seconds = named.facts.duration_seconds.or(diagnosed.facts.duration_seconds);
-    Run {
-        id: named.id,
-        by: named.by,
-        service: named.service,
-        files: named.files,
-        first: named.first.min(diagnosed.first),
-        last: named.last.max(diagnosed.last),
-        lines: examined.collected.line_count,
-        query: named.query,
-        context_query: named.context_query,
-        ..diagnosed
-    }
+        + (QUERY_COPIES + run.executions.len()) * run.context_query.len()
+        + SETTING_BYTES * (run.facts.settings.len() + run.nodes.len() + 4 * run.executions.len())
 }
 
 fn describe_workers(

@@ -10,14 +10,14 @@
 pub(super) mod history;
 mod nodes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_analysis::memory::Reservation;
 use skald_analysis::{Analyzer, Pager, Selection};
-use skald_diagnosis::{CRASH_LOOP, Confidence, Run, Seen, Status};
+use skald_diagnosis::{Confidence, ExecutionId, IncidentId, Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
@@ -34,6 +34,8 @@ pub const STATUS_VALIDITY: Duration = Duration::from_mins(70);
 const PROGRESS_LOOKBACK: Duration = Duration::from_hours(7 * 24);
 const SEEN_LOOKBACK: Duration = Duration::from_hours(30 * 24);
 const PAGE_EVENTS: usize = 10_000;
+/// An event does not hold larger settings.
+const MAX_SETTINGS_BYTES: usize = 8 << 10;
 
 /// What has happened to a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,14 +70,37 @@ pub struct RunEvent {
     pub kind: EventKind,
     /// Identifies and finds the run.
     pub locator: Locator,
+    /// The execution that it is about. Release 0.4 wrote none.
+    pub execution: Option<ExecutionId>,
+    /// Set if the owner of the run should know of this state.
+    pub incident: Option<Incident>,
     /// The status that was reported, if the run has gone on since.
     pub corrects: Option<Status>,
+    /// The incidents that it corrects.
+    pub resolves: Vec<IncidentId>,
+    /// Whether its execution does not decide the status of the run, so that `run` describes only that execution.
+    pub is_aside: bool,
+    /// The number of the run's lines and reports. It is 0 if the event lacks some of what a list shows.
+    pub entries: u64,
     /// Whether it is about old logs, and so no news.
     pub is_history: bool,
     /// Whether its lines arrived more than a day late, so that only a summary tells of it.
     pub is_late: bool,
-    /// The run, without its settings.
+    /// The run, without its executions. Only a final event has its settings.
     pub run: Run,
+}
+
+/// What an event says of its incident. Several events can have the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incident {
+    /// Identifies it within its run. All runs that are lost with one node have the same ID.
+    pub id: IncidentId,
+    /// The time of its first event. It is stored rounded up to a second.
+    pub opened_at: Timestamp,
+    /// Whether its cause has arrived since that event.
+    pub is_follow_up: bool,
+    /// The times of its execution, or without state reports, that of its cause. They are stored in whole seconds.
+    pub times: TimeRange,
 }
 
 /// The fields of an event other than those of its run.
@@ -90,14 +115,33 @@ struct Header {
     /// See [`events::to_sources`].
     #[serde(default)]
     sources: [i64; 2],
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    mixed: String,
     locator: String,
     /// See [`RunKey::by`]. Absent if it is the `by` of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     run_by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    incident: Option<String>,
+    execution: Option<ExecutionId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incident: Option<IncidentId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incident_second: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    execution_seconds: Option<[i64; 2]>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    follow_up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     corrects: Option<Status>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    resolves: Vec<IncidentId>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    aside: bool,
+    #[serde(default)]
+    entries: u64,
+    /// The settings as JSON in a string. As fields, a setting such as `status` would match the filters of subscriptions.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    settings_json: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     history: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -140,8 +184,9 @@ impl fmt::Display for EventKind {
 }
 
 impl RunEvent {
-    /// Returns the event as a JSON object. `sources` are the times of the entries that it draws on.
-    pub fn to_line(&self, sources: TimeRange) -> String {
+    /// Returns the event as a JSON object. `sources` are the times of the entries that it draws on, and `mixed` lists the values of
+    /// the labels in which their streams differ. Delete requests find it by these.
+    pub fn to_line(&self, sources: TimeRange, mixed: &str) -> String {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
@@ -156,37 +201,54 @@ impl RunEvent {
             _ if self.kind == EventKind::Interrupted || self.run.is_incident() => "warn",
             _ => "info",
         };
+        let mut run = self.run.clone();
+        let settings = std::mem::take(&mut run.facts.settings);
+        let mut settings_json = String::new();
+        if self.kind.is_final() && !self.is_aside && !settings.is_empty() {
+            settings_json = serde_json::to_string(&settings).expect("strings are serializable");
+        }
+        let is_whole = settings_json.len() <= MAX_SETTINGS_BYTES;
+
         let header = Header {
             event: self.kind,
             level: level.to_owned(),
             run: self.locator.key.run.clone(),
             first_second: self.locator.first.div_euclid(SECOND),
             sources: events::to_sources(sources),
+            mixed: mixed.to_owned(),
             locator: self.locator.query.clone(),
             run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
-            incident: self.incident(),
+            execution: self.execution,
+            incident: self.incident.map(|incident| incident.id),
+            incident_second: self
+                .incident
+                .map(|incident| incident.opened_at.saturating_add(SECOND - 1).div_euclid(SECOND)),
+            execution_seconds: self.incident.map(|incident| events::to_sources(incident.times)),
+            follow_up: self.incident.is_some_and(|incident| incident.is_follow_up),
             corrects: self.corrects,
+            resolves: self.resolves.clone(),
+            aside: self.is_aside,
+            entries: if is_whole { self.entries } else { 0 },
+            settings_json: if is_whole { settings_json } else { String::new() },
             history: self.is_history,
             late: self.is_late,
         };
-        serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
+        serde_json::to_string(&Line { header, run: &run }).expect("a run is serializable")
     }
 
-    /// Returns `true` if the owner of the run should be told: the run is an incident, or has been restarted in a crash loop.
+    /// Returns `true` if the owner of the run should be told.
     pub fn is_incident(&self) -> bool {
-        self.run.is_incident()
-            || (self.kind == EventKind::Interrupted && self.run.own_restarts() >= CRASH_LOOP)
-    }
-
-    /// Returns the ID of the incident, if the event is one. Whoever writes the event, and whenever, it is the same.
-    pub fn incident(&self) -> Option<String> {
-        self.is_incident().then(|| incident_id(&self.locator.key, &self.run))
+        self.incident.is_some()
     }
 
     /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.
     pub fn parse(time: Timestamp, line: &[u8]) -> Option<Self> {
         let header: Header = serde_json::from_slice(line).ok()?;
-        let run: Run = serde_json::from_slice(line).ok()?;
+        let mut run: Run = serde_json::from_slice(line).ok()?;
+        if !header.settings_json.is_empty() {
+            run.facts.settings = serde_json::from_str::<BTreeMap<_, _>>(&header.settings_json).ok()?;
+        }
+        let incident = header.incident(time, &run);
         let locator = Locator {
             key: RunKey { by: header.run_by.unwrap_or_else(|| run.by.clone()), run: header.run },
             query: header.locator,
@@ -198,32 +260,35 @@ impl RunEvent {
             time,
             kind: header.event,
             locator,
+            execution: header.execution,
+            incident,
             corrects: header.corrects,
+            resolves: header.resolves,
+            is_aside: header.aside,
+            entries: header.entries,
             is_history: header.history,
             is_late: header.late,
             run,
         })
     }
+}
 
-    /// Returns the latest event of the run `key` in `range` whose line contains `text`, which may be empty.
-    ///
-    /// # Errors
-    /// See [`Analyzer::summarize`].
-    pub async fn latest(
-        analyzer: &Analyzer,
-        key: &RunKey,
-        range: TimeRange,
-        text: &str,
-    ) -> Result<Option<Self>> {
-        // The second matches `by` and `run_by`.
-        let fields = [("\"run", &key.run), ("by", &key.by)];
-        let filters = fields.map(|(name, value)| {
-            format!("|= {}", quote(&format!(r#"{name}":{}"#, serde_json::json!(value))))
-        });
-        let query = format!("{} {} |= {}", selector(Kinds::All, &[]), filters.join(" "), quote(text));
-
-        let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, 1).await?;
-        Ok(entries.first().and_then(|entry| Self::parse(entry.timestamp, &entry.line)))
+impl Header {
+    /// Events of release 0.4 have only the ID of their incident.
+    fn incident(&self, time: Timestamp, run: &Run) -> Option<Incident> {
+        let is_sequel = self.event == EventKind::Revised
+            || (self.event == EventKind::Ended && matches!(run.status, Status::Stalled | Status::Lost));
+        let [start, end] = self.execution_seconds.unwrap_or([run.last.0.div_euclid(SECOND); 2]);
+        Some(Incident {
+            id: self.incident?,
+            opened_at: match self.incident_second {
+                Some(second) => second.saturating_mul(SECOND),
+                None if is_sequel => run.last.0,
+                None => time,
+            },
+            is_follow_up: self.follow_up,
+            times: TimeRange::new(start.saturating_mul(SECOND), end.saturating_add(1).saturating_mul(SECOND)),
+        })
     }
 }
 
@@ -262,6 +327,17 @@ impl EventReader {
         Self::for_selection(analyzer, Selection { query: selector(kinds, matchers), range })
     }
 
+    /// Prepares to read all events of the run `key` in `range`.
+    pub fn for_run(analyzer: &Analyzer, key: &RunKey, range: TimeRange) -> Self {
+        // The second matches `by` and `run_by`.
+        let fields = [("\"run", &key.run), ("by", &key.by)];
+        let filters = fields.map(|(name, value)| {
+            format!("|= {}", quote(&format!(r#"{name}":{}"#, serde_json::json!(value))))
+        });
+        let query = format!("{} {}", selector(Kinds::All, &[]), filters.join(" "));
+        Self::for_selection(analyzer, Selection { query, range })
+    }
+
     fn for_selection(analyzer: &Analyzer, selection: Selection) -> Self {
         let analyzer = analyzer.for_skald();
         let pager = Pager::new(&analyzer, selection, Direction::Backward);
@@ -294,13 +370,6 @@ impl EventReader {
     }
 }
 
-/// Returns the [ID](RunEvent::incident) that an incident of the run `key` has in the state `run`.
-pub fn incident_id(key: &RunKey, run: &Run) -> String {
-    let id = run.platform.as_ref().map_or("", |platform| &platform.id);
-    let subject = if run.is_lost_with_node() { String::new() } else { format!("{}={}{id}", key.by, key.run) };
-    format!("{:016x}", xxh3_64(format!("{subject}\n{}\n{}", run.status, run.signature).as_bytes()))
-}
-
 /// Counts the incidents of the last 30 days that have the signature of `run`, up to 10,000. Returns `None` if it is the only one.
 ///
 /// # Errors
@@ -317,7 +386,8 @@ pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Opti
     let mut reader = EventReader::for_selection(analyzer, Selection { query, range });
 
     // Its own event may not have been written yet, and others have several.
-    let incident = |run: &Run| (xxh3_64(run.query.as_bytes()), run.restarts);
+    let incident =
+        |run: &Run| (xxh3_64(format!("{}{}", run.context_query, run.command_id).as_bytes()), run.restarts);
     let mut incidents = BTreeSet::from([incident(run)]);
     let mut first = run.last;
     let mut count = 0;

@@ -10,11 +10,12 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_logql::Expr;
 use skald_model::removal::DeleteRule;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, Kind, Matcher, Result, Selector, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, Result, TimeRange, Timestamp, events};
 use skald_storage::table::BlockOrigin;
+
+use crate::quotes::select_events;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
 /// that were already deleted, and it needs the requests to delete those entries again.
@@ -160,43 +161,6 @@ impl DeleteRequest {
     fn is_unprocessed_among(&self, ids: &[String]) -> bool {
         self.processed.is_none() && ids.contains(&self.id)
     }
-}
-
-/// Returns `false` if `selector` can match only streams of events.
-pub fn matches_logs(selector: &Selector) -> bool {
-    selector.matchers.iter().all(|matcher| &*matcher.name != events::LABEL || matcher.matches_empty())
-}
-
-/// Returns a log query for the events that may draw on an entry in `range` which the log `query` selects. Returns `None` if `query`
-/// is invalid or selects only events.
-///
-/// An event does not have the whole lines that it draws on, so the filters of `query` cannot be evaluated on it, and are ignored.
-/// The result has a regular expression only where the selector has one. Otherwise a few hundred plain requests would exhaust the
-/// tenant's budget for them.
-pub fn select_events(query: &str, range: TimeRange) -> Option<String> {
-    let Ok(Expr::Log(log)) = skald_logql::parse(query) else { return None };
-    if !matches_logs(&log.selector) {
-        return None;
-    }
-
-    let mut selection = events::derived_selector().to_string();
-    // The event of a node draws on all runs, and has none of their labels.
-    let of_node = Matcher::equal(events::LABEL, events::NODE);
-    for matcher in &log.selector.matchers {
-        let filter =
-            format!(" | ({matcher} or {} or {of_node})", Matcher::equal(&matcher.name, events::MIXED));
-        // Not every name of a label can stand in a filter, and `__error__` means something else there. Without the filter, more
-        // events match, not fewer.
-        if !matcher.name.starts_with("__") && skald_logql::parse(&format!(r#"{{a="b"}}{filter}"#)).is_ok() {
-            selection += &filter;
-        }
-    }
-
-    let [start, end] = events::to_sources(range);
-    let sources = r#"json sources_start="sources[0]", sources_end="sources[1]""#;
-    let overlap = format!("sources_start <= {} and sources_end >= {}", end.max(0), start.max(0));
-    // An event whose sources are unknown may draw on any entry.
-    Some(format!(r#"{selection} | {sources} | sources_end="" or __error__!="" or ({overlap})"#))
 }
 
 impl DeleteList {

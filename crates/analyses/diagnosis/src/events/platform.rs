@@ -76,7 +76,7 @@ fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {
 }
 
 /// Returns why the platform itself has ended the attempt, in words that `known_failures.yaml` knows.
-fn describe_stop(report: &StateReport) -> Option<&'static str> {
+pub(crate) fn describe_stop(report: &StateReport) -> Option<&'static str> {
     Some(match report.reason.as_str() {
         "TIMEOUT" | "DEADLINE" | "DeadlineExceeded" | RUN_TIMEOUT => "reached its time limit",
         "OUT_OF_MEMORY" | "OOMKilled" => "killed because it ran out of memory",

@@ -81,7 +81,7 @@ pub enum FindingKind {
 }
 
 /// How sure it is that a finding is the cause.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Confidence {
     /// It is the best candidate, but may be a symptom.

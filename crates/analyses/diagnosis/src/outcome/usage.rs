@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 
 use crate::outcome::finding::{Finding, FindingKind, Status};
-use crate::reading::job::{Job, expand_lists, round};
+use crate::reading::host_list;
+use crate::reading::job::{Job, round};
 
 /// Who ran a run, and on how many GPUs. All fields are empty or 0 unless the scheduler has told.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,7 +50,7 @@ impl Usage {
         let is_slurms_end =
             latest.platform == "Slurm" && latest.state.is_final() && !latest.reason.is_empty();
         Self {
-            failed_nodes: expand_lists(failed.map(String::as_str)),
+            failed_nodes: host_list::expand(failed.map(String::as_str)),
             owner: latest.owner.clone(),
             account: latest.account.clone(),
             job_name: latest.name.clone(),

@@ -7,6 +7,7 @@ use skald_formats::state_report::State;
 use skald_patterns::Extent;
 
 use crate::cause::diagnosis::Diagnosis;
+use crate::execution::id::ExecutionId;
 use crate::outcome::finding::{
     Confidence, Finding, FindingKind, NO_LOGS, RANK_SILENT, RUN_HUNG, Rfc3339, Status,
 };
@@ -81,6 +82,15 @@ pub struct Run {
     /// The task of a workflow in which the cause occurred, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub task: String,
+    /// The command whose reports and lines give the status, if the run has several executions and one of them decides. Otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub command_id: String,
+    /// The number of its executions, or 0 if it has only one.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub total_executions: usize,
+    /// Those executions, oldest first. If they are many, those with a problem and the newest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub executions: Vec<ExecutionSummary>,
     /// Its names and IDs in other tools, such as those of an MLflow run. They find the run as its `id` does.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub aliases: BTreeSet<String>,
@@ -122,6 +132,37 @@ pub struct Run {
     pub query: String,
     /// Like `query`, but includes lines of the same processes that do not name a run, such as tracebacks.
     pub context_query: String,
+}
+
+/// One of the [executions](crate::Executions) of a run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ExecutionSummary {
+    /// The value of the field `execution` in its events.
+    pub id: ExecutionId,
+    /// The name of its program or job, or empty.
+    pub name: String,
+    /// The platform's identity of its job.
+    pub job: String,
+    /// The label of its lines if it is a command, or empty.
+    pub command_id: String,
+    /// How often its job had been started again.
+    pub attempt: u32,
+    /// Its own status.
+    pub status: Status,
+    /// Its own cause, or empty.
+    pub cause: String,
+    /// The kind of that cause.
+    pub category: Option<Category>,
+    /// Its exit code, if that was reported.
+    pub exit_code: Option<i32>,
+    /// Whether it has been started again.
+    pub is_retried: bool,
+    /// When it has started.
+    pub first: Rfc3339,
+    /// When it has ended, or was last reported.
+    pub last: Rfc3339,
+    /// The LogQL query for its lines from `first` on.
+    pub query: String,
 }
 
 /// What a platform has last [reported](skald_formats::state_report) about a run.
@@ -169,6 +210,11 @@ pub struct Worker {
     pub query: String,
     /// The LogQL query for the lines of the other workers, as a baseline for a comparison.
     pub others_query: String,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 impl Diagnosis {

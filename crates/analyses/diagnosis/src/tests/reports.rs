@@ -1,13 +1,16 @@
 //! The platform says whether a run has failed, and its lines say why.
 
 use skald_formats::state_report::{State, StateReport};
-use skald_model::TimeRange;
 
 use super::*;
-use crate::{Job, Run};
+use crate::{Executions, Job, Run};
 
 const CRASH: [&str; 3] =
     ["Traceback (most recent call last):", "  File \"t.py\", line 3, in <module>", "KeyError: 'label'"];
+
+fn fold(reports: impl IntoIterator<Item = (i64, StateReport)>) -> Option<Job> {
+    Some(Executions::new(reports.into_iter().collect())?.job())
+}
 
 fn whole(second: i64, state: State, reason: &str) -> (i64, StateReport) {
     let report = StateReport {
@@ -33,7 +36,7 @@ impl Log {
     fn reported(&self, reports: &[(i64, StateReport)], second: i64) -> Run {
         let mut evidence = Evidence::from_lines(self.0.clone());
         let last = self.0.last().map_or(0, |line| line.time);
-        evidence.add_job(Job::new(reports.to_vec()).unwrap().repeated(), last);
+        evidence.add_job(fold(reports.to_vec()).unwrap(), last);
         evidence.diagnose(second * SECOND).to_run(&evidence)
     }
 
@@ -273,7 +276,7 @@ fn a_command_that_still_reports_is_not_replaced_by_its_twin() {
     // Without a report for ten minutes, the first was killed together with its sender.
     for (start, expected) in [(60, State::Running), (600, State::Succeeded)] {
         let twin = launched_as("a-2", command("a", 0, start, 0));
-        assert_eq!(Job::new([first.clone(), twin]).unwrap().latest().state, expected);
+        assert_eq!(fold([first.clone(), twin]).unwrap().latest().state, expected);
     }
 }
 
@@ -298,7 +301,7 @@ fn the_next_job_replaces_an_end_at_once() {
         for (exit_code, expected) in [(0, State::Succeeded), (3, State::Failed)] {
             let reports =
                 [ended_as(first, "", command("a", 0, 0, 1)), in_other_job(command("b", 0, 11, exit_code))];
-            let job = Job::new(reports).unwrap();
+            let job = fold(reports).unwrap();
             assert_eq!((job.latest().state, job.latest().exit_code), (expected, Some(exit_code)));
         }
     }
@@ -312,7 +315,7 @@ fn with_launches<const N: usize>(ends: [(i64, StateReport); N]) -> Vec<(i64, Sta
 #[test]
 fn another_job_begins_a_new_run_only_if_no_command_runs() {
     for (start, expected) in [(9, None), (11, Some(11 * SECOND))] {
-        let job = Job::new(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, start, 0))]));
+        let job = fold(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, start, 0))]));
         assert_eq!(job.unwrap().reused_at, expected);
     }
 }
@@ -320,7 +323,7 @@ fn another_job_begins_a_new_run_only_if_no_command_runs() {
 #[test]
 fn an_earlier_job_that_starts_again_replaces_a_failure() {
     let again = launched_as("a-2", command("a", 0, 40, 3));
-    let job = Job::new(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, 20, 1)), again]));
+    let job = fold(with_launches([command("a", 0, 0, 0), in_other_job(command("b", 0, 20, 1)), again]));
     assert_eq!(job.unwrap().latest().exit_code, Some(3));
 }
 
@@ -337,7 +340,7 @@ fn a_retry_mends_a_crash_after_which_the_command_exited_with_0() {
 #[test]
 fn a_retry_mends_all_launches_of_a_command_that_keeps_its_id() {
     let ends = [command("a", 0, 0, 0), command("a", 0, 20, 1), launched_as("next", command("a", 0, 40, 0))];
-    assert_eq!(Job::new(with_launches(ends)).unwrap().retried["a"], 30 * SECOND);
+    assert_eq!(fold(with_launches(ends)).unwrap().retried["a"], 30 * SECOND);
 }
 
 #[test]
@@ -368,8 +371,8 @@ fn the_crashes_of_a_command_count_although_other_jobs_run_in_between() {
     };
     let mut reports = Vec::from_iter((0..=10).flat_map(round));
     reports.pop();
-    let job = Job::new(reports).unwrap();
-    assert_eq!((job.is_crash_loop, job.latest().exit_code), (true, Some(2)));
+    let job = fold(reports).unwrap();
+    assert_eq!((job.latest().state, job.latest().exit_code), (State::Failed, Some(2)));
 }
 
 #[test]
@@ -382,23 +385,9 @@ fn a_lasting_nan_explains_an_exit_that_nothing_else_does() {
 }
 
 #[test]
-fn an_intermission_follows_a_failure_or_a_job_unless_the_command_is_retried() {
-    let intermission = TimeRange::new(10 * SECOND, 20 * SECOND);
-    for (exit_code, next, expected) in [
-        (1, command("b", 0, 20, 0), Some(intermission)),
-        (1, launched_as("a-2", command("a", 0, 20, 0)), None),
-        (0, command("b", 0, 20, 0), None),
-        (0, in_other_job(command("b", 0, 20, 0)), Some(intermission)),
-    ] {
-        let job = Job::new(with_launches([command("a", 0, 0, exit_code), next])).unwrap();
-        assert_eq!(job.intermissions, Vec::from_iter(expected));
-    }
-}
-
-#[test]
 fn a_job_that_ran_beside_the_failed_one_does_not_replace_it() {
     let beside = [command("b", 0, 5, 0), command("c", 0, 200, 0)].map(in_other_job);
-    let job = Job::new(beside.into_iter().chain([command("a", 0, 0, 1)])).unwrap();
+    let job = fold(beside.into_iter().chain([command("a", 0, 0, 1)])).unwrap();
     assert_eq!(job.latest().state, State::Failed);
 }
 
@@ -434,14 +423,14 @@ fn ranks_that_are_killed_while_they_save_end_as_slurm_has_said() {
         let rank = |name| launch(&launched_as("a", command(name, 0, 0, 0)), 0);
         let reports =
             [ended_as(state, reason, rank("rank 0")), ended_as(State::Running, "SIGTERM", rank("rank 1"))];
-        assert_eq!(Job::new(reports).unwrap().latest().state, state);
+        assert_eq!(fold(reports).unwrap().latest().state, state);
     }
 }
 
 #[test]
 fn the_success_of_one_command_does_not_decide_for_one_whose_outcome_is_unknown() {
     let reports = [command("a", 0, 0, 0), ended_as(State::Ended, "SIGTERM", command("b", 0, 20, 0))];
-    assert_eq!(Job::new(reports).unwrap().latest().state, State::Ended);
+    assert_eq!(fold(reports).unwrap().latest().state, State::Ended);
 }
 
 #[test]
@@ -703,7 +692,7 @@ fn a_run_waits_until_its_reports_stop() {
 #[test]
 fn the_newest_run_of_a_name_counts() {
     let (time, second) = whole(20, State::Running, "");
-    let job = Job::new([
+    let job = fold([
         whole(0, State::Running, ""),
         (time, StateReport { id: "1".into(), ..second }),
         whole(30, State::Failed, ""),
@@ -752,9 +741,9 @@ proptest! {
     fn duplicates_and_the_order_of_reports_do_not_matter(reports in prop::collection::vec(any_report(), 1..9), seed: u64) {
         let mut mixed = [&reports[..], &reports[..reports.len() / 2]].concat();
         fastrand::Rng::with_seed(seed).shuffle(&mut mixed);
-        let job = Job::new(reports);
+        let job = fold(reports);
         prop_assert!(job.is_some());
-        prop_assert_eq!(job, Job::new(mixed));
+        prop_assert_eq!(job, fold(mixed));
     }
 
     #[test]
@@ -766,6 +755,6 @@ proptest! {
         let late = start[from..].iter().map(|(_, report)| (delay * SECOND, report.clone()));
 
         let state = |job: Option<Job>| job.unwrap().latest().state;
-        prop_assert_eq!(state(Job::new(reports.iter().cloned().chain(late))), state(Job::new(reports)));
+        prop_assert_eq!(state(fold(reports.iter().cloned().chain(late))), state(fold(reports)));
     }
 }

@@ -1,26 +1,17 @@
-//! Finds the runs that the ingesters cannot report: after a restart, beyond their memory, or whose events were erased.
+//! Resumes from the checkpoint, and finds the times of the entries that the ingesters no longer report.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skald_analysis::Selection;
-use skald_analysis::search::widest_selector;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange, Timestamp};
-use skald_runs::Found;
-use skald_runs::events::{EventReader, Kinds, Progress};
+use skald_runs::events::Progress;
 
 use super::Tenant;
 use crate::checkpoint::Checkpoint;
 use crate::news::{MAX_LATENESS, Novelty};
-use crate::tracker::Tracker;
 
 /// How far back runs get their events when a tenant is first monitored.
 const HISTORY: Duration = Duration::from_hours(31 * 24);
-/// The event that ends a run is looked for until this long after its lines.
-const MAX_END_DELAY: Duration = Duration::from_hours(2);
-/// The erased events of older lines are not written again.
-pub(super) const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
 
 impl Tenant {
     /// Resumes from the checkpoint, or else begins with the tables.
@@ -42,9 +33,12 @@ impl Tenant {
             self.backlogs.get_mut(Novelty::History).add(TimeRange::new(start, end));
         }
         for mut tracker in runs {
-            tracker.doubt_records();
+            // Only its events tell the state of a run in a checkpoint of release 0.4.
+            if tracker.records.is_empty() {
+                tracker.request(now);
+            }
             let novelty = tracker.novelty();
-            self.admit(tracker, novelty);
+            self.watch(tracker, novelty);
         }
         if has_events {
             (self.context.services.on_runs)(&self.id);
@@ -71,46 +65,6 @@ impl Tenant {
     pub(super) async fn add_missed_blocks(&mut self, cursor: Timestamp) -> Result<()> {
         for (arrival, _) in self.context.services.feed.flushed_since(&self.id, cursor).await? {
             self.backlogs.add(arrival);
-        }
-        Ok(())
-    }
-
-    /// Tracks the runs in `range`, other than those whose recorded end accounts for their lines.
-    pub(super) async fn search(&mut self, range: TimeRange, novelty: Novelty) -> Result<()> {
-        let analyzer = self.analyzer()?;
-        let limits = self.context.services.limits.for_tenant(&self.id);
-        let selection = Selection { query: widest_selector(&limits, &[]), range };
-        let runs = skald_runs::discover(&analyzer, &limits, &selection).await?.runs;
-
-        let mut latest = BTreeMap::new();
-        let mut reader = EventReader::new(
-            &analyzer,
-            Kinds::Changes,
-            &[],
-            TimeRange::new(range.start, range.end.plus(MAX_END_DELAY)),
-        );
-        while !runs.is_empty()
-            && let Some(events) = reader.next_page().await?
-        {
-            for event in events {
-                latest
-                    .entry(event.locator.key)
-                    .or_insert(event.kind.is_final().then_some((event.time, event.run.lines)));
-            }
-        }
-
-        let now = self.now();
-        for Found { locator, lines, .. } in runs {
-            let end = latest.get(&locator.key).copied().flatten();
-            if end.is_some_and(|(time, recorded)| locator.last <= time && lines <= recorded) {
-                continue;
-            }
-
-            let times = locator.times();
-            let interval = self.context.interval;
-            if let Some(tracker) = self.admit(Tracker::new(locator), novelty) {
-                tracker.add_found(times, interval, now);
-            }
         }
         Ok(())
     }

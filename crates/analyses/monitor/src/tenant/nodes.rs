@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Labels, Result, TimeRange, Timestamp, events};
+use skald_model::{Labels, Result, Timestamp, events};
 use skald_runs::events::{NodeEvent, RunEvent};
 
 use super::Tenant;
@@ -57,7 +57,7 @@ impl Tenant {
     pub(super) async fn review_nodes(&mut self) -> Result<()> {
         // Amid a burst of runs, a node would be cleared on a part of the evidence.
         let has_new_runs =
-            self.watched.values().any(|watch| watch.tracker.records.is_empty() && watch.tracker.is_news);
+            self.watched.values().any(|watch| watch.tracker.is_unrecorded() && watch.tracker.is_urgent());
         if (has_new_runs || self.backlogs.ranges().next().is_some())
             && self.nodes.postponements < MAX_POSTPONEMENTS
         {
@@ -79,9 +79,7 @@ impl Tenant {
         self.nodes.reported.retain(|_, time| started.since(*time) < NodeEvent::REPEAT_INTERVAL);
         for event in due {
             let time = self.nodes.reported.get(&event.node).copied().unwrap_or(now);
-            let result = self.write(&[Entry { labels: labels.clone(), time, line: event.to_line() }]).await;
-            self.note_written(TimeRange::inclusive(time, time));
-            result?;
+            self.write(&[Entry { labels: labels.clone(), time, line: event.to_line() }]).await?;
             self.nodes.reported.insert(event.node, time);
         }
 

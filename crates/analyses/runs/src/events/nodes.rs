@@ -101,7 +101,8 @@ async fn tally_runs(analyzer: &Analyzer, range: TimeRange) -> Result<Tally> {
     let mut seen = FxHashSet::default();
     while let Some(events) = reader.next_page().await? {
         analyzer.memory.charge(SEEN_BYTES * events.len())?;
-        for event in events.iter().filter(|event| seen.insert(event.locator.key.digest())) {
+        for event in events.iter().filter(|event| !event.is_aside && seen.insert(event.locator.key.digest()))
+        {
             tally.add(&event.run);
         }
     }

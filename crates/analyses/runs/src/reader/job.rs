@@ -1,7 +1,8 @@
 //! Reads what the platform says about a run: its state reports, or the output of `sacct`.
 
-use skald_analysis::{Analyzer, Page, Selection};
-use skald_diagnosis::{Accounting, Job};
+use skald_analysis::memory::Reservation;
+use skald_analysis::{Analyzer, Page, Pager, Selection};
+use skald_diagnosis::{Accounting, Executions, Reports};
 use skald_formats::state_report::{REPEAT_INTERVAL, REPETITION_TEXT, StateReport};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
@@ -16,40 +17,55 @@ pub(crate) const ACCOUNTING_FILES: &str = r#"{filename=~".*sacct[^/]*"}"#;
 const ACCOUNTING_ROWS: usize = 50_000;
 /// How many are read for one run, and how many headers.
 const OWN_ROWS: usize = 100;
-/// How many of the latest reports are read for each process.
+/// How many of the latest reports are read with their repetitions, for each process.
 const REPORTS_PER_PROCESS: usize = 16;
-/// How many are read at least, because commands that run side by side repeat their reports in one stream.
+/// How many at least, because commands that run side by side repeat their reports.
 const MIN_REPORTS: usize = 256;
-/// The maximum number of changes of state that are read.
-const MAX_CHANGES: usize = 10_000;
+const PAGE_REPORTS: usize = 5000;
+/// The memory of a launch, with its copies in its execution and in the job.
+const LAUNCH_BYTES: usize = 2 << 10;
 
-/// Returns the job in the reports of `run` up to the end of `range`.
-pub(crate) async fn from_reports(
+/// Folds all reports of `run` up to the end of `range`. The reservation covers the result.
+pub(crate) async fn executions(
     analyzer: &Analyzer,
     run: &Candidate,
     range: TimeRange,
-) -> Result<Option<Job>> {
+) -> Result<Option<(Executions, Reservation)>> {
     let Some(query) = run.reports_query() else { return Ok(None) };
     let analyzer = &analyzer.for_skald();
     // The reports of a pod precede the first line with the ID of its run.
     let range = TimeRange::new(run.extent.first.minus(REPEAT_INTERVAL), range.end);
     let all = Selection { query, range };
 
-    let limit = (REPORTS_PER_PROCESS * run.processes.len()).clamp(MIN_REPORTS, MAX_CHANGES);
-    let mut entries = analyzer.all_entries(&all, Direction::Backward, limit).await?;
-    if let Some(oldest) = entries.get(limit - 1) {
-        let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
-        changes.range.end = oldest.timestamp;
-        entries.append(analyzer.all_entries(&changes, Direction::Backward, MAX_CHANGES).await?).await?;
+    let mut reports = Reports::default();
+    let mut memory = analyzer.reservation();
+    let mut recent = (REPORTS_PER_PROCESS * run.processes.len()).max(MIN_REPORTS);
+    let mut pager = Pager::new(analyzer, all.clone(), Direction::Backward);
+    while !pager.is_done() {
+        let page = pager.next(if recent > 0 { recent.min(PAGE_REPORTS) } else { PAGE_REPORTS }).await?;
+        // An old repetition tells nothing that the later ones and the changes do not.
+        if let Some(oldest) = page.last().filter(|_| !pager.is_done() && (1..=page.len()).contains(&recent)) {
+            let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
+            changes.range.end = oldest.timestamp.saturating_add(1);
+            pager = Pager::new(analyzer, changes, Direction::Backward);
+        }
+        recent = recent.saturating_sub(page.len());
+
+        reports = analyzer.compute(move |_| Ok(fold(reports, &page))).await?;
+        memory.resize(LAUNCH_BYTES * reports.held()).await?;
     }
 
-    analyzer.compute(move |_| Ok(fold(&entries))).await
+    let executions = analyzer.compute(move |_| Ok(Executions::new(reports))).await?;
+    Ok(executions.zip(Some(memory)))
 }
 
-fn fold(entries: &[LogEntry]) -> Option<Job> {
-    let reports =
-        entries.iter().filter_map(|entry| Some((entry.timestamp, StateReport::parse(&entry.line).ok()?)));
-    Job::new(reports).map(Job::repeated)
+fn fold(mut reports: Reports, entries: &[LogEntry]) -> Reports {
+    for entry in entries {
+        if let Ok(report) = StateReport::parse(&entry.line) {
+            reports.add(entry.timestamp, report);
+        }
+    }
+    reports
 }
 
 /// Reads the rows of the accounting that `runs` may need.

@@ -146,6 +146,16 @@ const RUN: [(&str, &str); 2] = [(events::LABEL, events::RUN), ("app", "a")];
 /// Returns `true` if a request for `query` in the 10th day erases an event with `labels`, which is dated at the start of `day`
 /// and draws on the `sources` days.
 fn erases(query: &str, labels: &[(&str, &str)], day: i64, sources: std::ops::Range<i64>) -> bool {
+    erases_with_list(query, labels, day, sources, "")
+}
+
+fn erases_with_list(
+    query: &str,
+    labels: &[(&str, &str)],
+    day: i64,
+    sources: std::ops::Range<i64>,
+    mixed: &str,
+) -> bool {
     let request =
         DeleteRequest { query: query.into(), start: 10 * DAY, end: 11 * DAY - 1, ..request("a", 12 * DAY) };
     let companion = CompiledDelete::compile(request.companion().unwrap().rule()).unwrap();
@@ -153,7 +163,7 @@ fn erases(query: &str, labels: &[(&str, &str)], day: i64, sources: std::ops::Ran
         RemovalRules { deletes: [Arc::new(companion)].into_iter().collect(), ..RemovalRules::default() };
 
     let sources = events::to_sources(TimeRange::new(sources.start * DAY, sources.end * DAY));
-    let line = serde_json::json!({ "cause": "", "sources": sources }).to_string();
+    let line = serde_json::json!({ "cause": "", "mixed": mixed, "sources": sources }).to_string();
     let labels = Labels::from_pairs(labels.iter().copied());
     let timestamp = day * DAY;
     let source = EntrySource::Memory { min_received: 0, max_received: 0 };
@@ -192,6 +202,24 @@ fn selector_spares_other_runs_but_no_node() {
     assert!(!erases("{}", &[("app", "a")], 10, 10..11));
 }
 
+#[test]
+fn request_for_one_pod_spares_the_runs_of_other_pods() {
+    let labels = [(events::LABEL, events::RUN), ("pod", events::MIXED)];
+    let erases = |pod: &str, count: usize| {
+        let pods =
+            Vec::from_iter((0..count).map(|index| Labels::from_pairs([("pod", &*format!("fit-{index}"))])));
+        erases_with_list(
+            &format!(r#"{{pod="{pod}"}}"#),
+            &labels,
+            10,
+            10..11,
+            &crate::list_mixed_labels(&pods),
+        )
+    };
+    assert!(erases("fit-0", 2) && erases("fit-1", 2) && !erases("shop", 2));
+    assert!(erases("fit-999", 1000), "these are too many to list");
+}
+
 proptest::proptest! {
     #[test]
     fn selector_of_a_source_leads_to_the_event(
@@ -202,7 +230,7 @@ proptest::proptest! {
         let stream = |value: &String| Labels::from_pairs((!value.is_empty()).then_some((&*name, &**value)));
         let sources = Vec::from_iter(values.iter().map(stream));
         let query = format!("{{{name}{condition}}}");
-        let Ok(Expr::Log(log)) = skald_logql::parse(&query) else { return Ok(()) };
+        let Ok(skald_logql::Expr::Log(log)) = skald_logql::parse(&query) else { return Ok(()) };
 
         let shared = events::shared_labels(&sources);
         let labels = Vec::from_iter(shared.iter().chain([(events::LABEL, events::RUN_STATUS)]));

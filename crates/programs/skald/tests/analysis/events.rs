@@ -213,10 +213,10 @@ fn jobs_that_arrive_newest_first_are_each_news_once() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let origin = now() - 2 * MINUTE;
     let mut expected = vec!["started running"];
-    for (second, name, new_events) in [(4, "c", 1), (2, "b", 2), (0, "a", 2)] {
+    for (second, name) in [(4, "c"), (2, "b"), (0, "a")] {
         let body = launches(origin, &[(second, name, true)]);
         assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
-        expected.extend(["ended failed"].repeat(new_events));
+        expected.push("ended failed");
         server.wait_for_events("7", &expected);
     }
 
@@ -224,24 +224,85 @@ fn jobs_that_arrive_newest_first_are_each_news_once() {
         server.export_lines(&[("query", r#"{__event__="run"} |= `"status":"failed"`"#), ("since", "1h")]);
     let describe = |line: &String| {
         let event: Value = serde_json::from_str(line).unwrap();
-        let novelty = if event["history"] == true { "history" } else { "news" };
-        format!("{} {novelty}", event["cause"].as_str().unwrap().trim_prefix("KeyError: "))
+        assert_eq!(event["history"], Value::Null);
+        let scope = if event["aside"] == true { "aside" } else { "run" };
+        format!("{} {scope}", event["cause"].as_str().unwrap().trim_prefix("KeyError: "))
     };
-    // The newest job decides the status of the run, so its event is always the last.
+    // The newest job decides the status of the run.
+    assert_eq!(Vec::from_iter(lines.iter().map(describe)), ["'c' run", "'b' aside", "'a' aside"]);
+}
+
+#[test]
+fn more_failures_than_one_check_examines_are_all_recorded() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let names = Vec::from_iter((0..104).map(|number| format!("job{number}")));
+    let script = Vec::from_iter((0..).zip(&names).map(|(number, name)| (2 * number, &**name, number < 103)));
+    let body = launches(now() - 4 * MINUTE, &script);
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    let expected = [&["started running"][..], &["ended failed"; 103], &["ended succeeded"]].concat();
+    server.wait_for_events("7", &expected);
+}
+
+#[test]
+fn a_cause_that_arrives_after_the_message_gets_one_follow_up() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let end = now() - MINUTE;
+    server.push_report("7", "FAILED", end - 10 * MINUTE, Some(end));
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    server.push_job("7", end, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed", "revised failed"]);
+
+    let lines = server.export_lines(&[("query", r#"{__event__="run"} |= `"incident":`"#), ("since", "1h")]);
+    let [first, second] = [0, 1].map(|index| serde_json::from_str::<Value>(&lines[index]).unwrap());
     assert_eq!(
-        Vec::from_iter(lines.iter().map(describe)),
-        ["'c' news", "'b' news", "'c' history", "'a' news", "'c' history"]
+        [&second["incident"], &second["follow_up"], &second["cause"]],
+        [&first["incident"], &json!(true), &json!(CRASH[2])]
     );
 }
 
 #[test]
-fn a_failure_is_recorded_after_more_jobs_than_one_check_examines() {
+fn a_retry_that_arrives_late_corrects_the_failure() {
     let (_dir, server) = Server::start_temp(&[FAST]);
-    let names = Vec::from_iter((0..104).map(|number| format!("job{number}")));
-    let script = Vec::from_iter((0..).zip(&names).map(|(number, name)| (2 * number, &**name, number == 102)));
-    let body = launches(now() - 4 * MINUTE, &script);
-    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    let origin = now() - 2 * MINUTE;
+    let push = |script| {
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", &launches(origin, script)).0, 204)
+    };
+    push(&[(0, "a", true)]);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    push(&[(2, "a", false)]);
     server.wait_for_events("7", &["started running", "ended failed", "ended succeeded"]);
+
+    let lines =
+        server.export_lines(&[("query", r#"{__event__="run"} |= `"event":"ended"`"#), ("since", "1h")]);
+    let [failure, success] = [0, 1].map(|index| serde_json::from_str::<Value>(&lines[index]).unwrap());
+    assert_eq!([&success["corrects"], &success["resolves"][0]], [&json!("failed"), &failure["incident"]]);
+}
+
+#[test]
+fn a_delete_for_another_pod_erases_no_event_and_examines_no_run() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let values = |pod: &str| {
+        let lines =
+            Vec::from_iter((now() - MINUTE..).zip(CRASH).map(|(time, line)| json!([time.to_string(), line])));
+        json!({ "stream": { "job_id": "7", "pod": pod }, "values": lines })
+    };
+    let body = json!({ "streams": [values("fit-0"), values("fit-1")] }).to_string();
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    let examinations = server.metric("skald_run_monitor_examinations_total");
+
+    let start = ((now() - DAY) / SECOND).to_string();
+    let path = url("/loki/api/v1/delete", &[("query", r#"{pod="shop"}"#), ("start", &start)]);
+    let before = now();
+    assert_eq!(server.post(&path, "text/plain", "").0, 204);
+    assert_eq!(server.events("7"), ["started running", "ended failed"]);
+
+    let is_handled = |line: &String| {
+        serde_json::from_str::<Value>(line).unwrap()["deletes_until"].as_i64() >= Some(before)
+    };
+    let progress = || server.export_lines(&[("query", r#"{__event__="run_monitor"}"#)]);
+    poll_until(|| progress().iter().any(is_handled), || server.log());
+    assert_eq!(server.metric("skald_run_monitor_examinations_total"), examinations);
 }
 
 /// Runs the `script` of round after round under one `job_id`, without a pause, until a message has `text`.
@@ -744,8 +805,6 @@ fn a_failure_keeps_its_time_when_a_delete_erases_its_event() {
         response["data"]["result"][0]["values"][0][0].as_str()?.parse::<i64>().ok()
     };
     let announced = time_of_end(103).unwrap();
-    // A newer event may not have been seen by any rule.
-    poll_until(|| now() > announced + 2 * SECOND, String::new);
 
     let start = ((now() - DAY) / SECOND).to_string();
     let path = url("/loki/api/v1/delete", &[("query", r#"{job="slurm"} |= "step=50 ""#), ("start", &start)]);

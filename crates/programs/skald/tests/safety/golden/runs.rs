@@ -39,7 +39,7 @@ fn reads_events() {
 
         assert_eq!([started.kind, ended.kind], [EventKind::Started, EventKind::Ended]);
         assert_eq!(ended.locator.key.run, "/7");
-        assert_contains(&ended.to_line(ended.locator.times()), &[r#""status":"failed""#, LINES[3]]);
+        assert_contains(&ended.to_line(ended.locator.times(), ""), &[r#""status":"failed""#, LINES[3]]);
         assert_eq!(json!(ended.run.category), "unknown");
     }
 }

@@ -1,0 +1,185 @@
+//! An *execution* is what fails as one: a command with all its ranks, or an attempt of a platform's job with all its pods.
+//!
+//! A run groups executions for display. [`Executions::verdicts`] says which of them are incidents. It depends only on the set of reports
+//! and on each execution's own status, so no order of arrival, and no time of asking, changes it.
+
+pub(crate) mod id;
+mod jobs;
+mod retries;
+pub(crate) mod unit;
+pub(crate) mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skald_formats::state_report::{State, TERMINATED};
+use skald_model::time::TimestampExt as _;
+use skald_model::{TimeRange, Timestamp};
+
+use self::id::{IncidentId, IncidentKind};
+pub use self::retries::CRASH_LOOP;
+use self::retries::{SHUTDOWN_TIME, is_in_loop};
+use self::unit::{Blame, Execution};
+use self::verdict::{Problem, Verdict};
+use crate::events::platform::describe_stop;
+use crate::outcome::finding::Status;
+use crate::reading::job::Job;
+use crate::reading::launch::{Launch, Reports, Subject};
+
+/// A failure is no incident if the same part starts again within this time.
+pub const RETRY_GRACE: Duration = retries::GRACE;
+
+/// The executions of a run, in the order of their starts. There is at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Executions {
+    all: Vec<Execution>,
+    /// When the newest job has taken the run over from an earlier one.
+    reused_at: Option<Timestamp>,
+    /// The time of the last report.
+    observed: Timestamp,
+}
+
+impl Executions {
+    /// Returns `None` if there are no reports.
+    pub fn new(reports: Reports) -> Option<Self> {
+        let launches = reports.into_launches();
+        let observed = launches.iter().map(|launch| launch.last_seen).max()?;
+        let mut all = unit::group(launches);
+
+        let loop_start = retries::hold_loop(&mut all);
+        retries::link(&mut all, observed);
+        let reused_at = jobs::mark_superseded(&mut all, loop_start);
+        share_with_jobs(&mut all);
+        Some(Self { all, reused_at, observed })
+    }
+
+    /// Returns them.
+    pub fn all(&self) -> &[Execution] {
+        &self.all
+    }
+
+    /// Returns the state of the run.
+    pub fn job(&self) -> Job {
+        let current = self.all.iter().filter(|execution| !execution.is_superseded);
+        unit::fold(current.flat_map(|execution| &execution.launches).cloned(), self.reused_at)
+    }
+
+    /// Returns the state of one execution, as if it were a run of its own.
+    pub fn own_job(&self, index: usize) -> Job {
+        let own = &self.all[index];
+        // Only the platform knows that it has ended a command for its time limit or its memory.
+        let job = own.job.map(|job| &self.all[job]).filter(|job| is_stopped_with(job, own));
+        let launches = own.launches.iter().chain(job.into_iter().flat_map(|job| &job.launches));
+        unit::fold(launches.map(|launch| Launch::alone(launch.clone())), None)
+    }
+
+    /// Returns the times in which the lines of an execution lie. If they `are_labelled` with its command, only launches with the same
+    /// label bound them.
+    pub fn line_times(&self, index: usize, are_labelled: bool) -> TimeRange {
+        let own = &self.all[index];
+        let shares_lines = |other: &&Execution| {
+            other.is_command() == own.is_command()
+                && (!are_labelled || other.report.command_id == own.report.command_id)
+        };
+        let has_earlier = self.all[..index].iter().any(|other| shares_lines(&other));
+        let next = self.all[index + 1..].iter().filter(shares_lines).find(|next| next.first > own.last);
+        TimeRange::new(
+            if has_earlier { own.first } else { Timestamp::MIN },
+            next.map_or(Timestamp::MAX, |next| next.first),
+        )
+    }
+
+    /// Returns the execution that stands for the run if no other has a problem: the platform's job, or else the newest command.
+    pub fn main(&self) -> usize {
+        let rank =
+            |(index, own): (usize, &Execution)| (own.is_current(), !own.is_command(), own.is_open(), index);
+        self.all.iter().enumerate().map(rank).max().expect("there is an execution").3
+    }
+
+    /// Returns the launch of the command `id` to which a line with this `time` belongs.
+    pub fn find_command(&self, id: &str, time: Timestamp) -> Option<usize> {
+        let is_named = |own: &Execution| own.report.command_id == id;
+        let started = self.all.iter().rposition(|own| is_named(own) && own.first <= time);
+        started.or_else(|| self.all.iter().position(is_named))
+    }
+
+    /// Returns a verdict for each execution. `run` identifies the run, and `statuses` are those that reports and lines give the executions.
+    ///
+    /// # Panics
+    /// Panics unless there is a status for each execution.
+    pub fn verdicts(&self, run: &str, statuses: &[Status]) -> Vec<Verdict> {
+        assert_eq!(statuses.len(), self.all.len(), "each execution has a status");
+        let verdict = |(own, status): (&Execution, &Status)| Verdict {
+            execution: own.id,
+            job: own.stands_for_job.then(|| own.job.map(|job| self.all[job].id)).flatten(),
+            times: own.times(),
+            observed: own.launches.iter().map(|launch| launch.last_seen).fold(own.last, Timestamp::max),
+            status: *status,
+            problem: problem(run, own, *status),
+            latest_retry: own.latest_retry,
+            may_be_retried: own.may_be_retried() && self.observed.since(own.last) <= RETRY_GRACE,
+        };
+        self.all.iter().zip(statuses).map(verdict).collect()
+    }
+}
+
+fn problem(run: &str, execution: &Execution, status: Status) -> Option<Problem> {
+    let kind = IncidentKind::new(status, execution.report.needs_action)?;
+    match execution.blame {
+        Blame::Own => {
+            let id = IncidentId::new(run, kind, execution.id.name(), execution.salt());
+            Some(Problem { id, kind, is_shared: false })
+        }
+        Blame::Loop { streak, period } => {
+            Some(Problem { id: IncidentId::new(run, kind, streak, period), kind, is_shared: true })
+        }
+        Blame::Retried | Blame::Job | Blame::Command => None,
+    }
+}
+
+/// Makes one incident of the failure of a command and that of the job around it.
+fn share_with_jobs(all: &mut [Execution]) {
+    let mut jobs = BTreeMap::new();
+    for (index, own) in all.iter().enumerate() {
+        if own.launches.iter().any(|launch| launch.subject() == Subject::Job) {
+            jobs.insert((own.report.id.clone(), own.attempt), index);
+        }
+    }
+
+    let mut last_failures = BTreeMap::new();
+    for index in 0..all.len() {
+        let own = &all[index];
+        let Some(&job) = jobs.get(&(own.report.id.clone(), own.attempt)).filter(|_| own.is_command()) else {
+            continue;
+        };
+        let has_job_ended = all[job].report.state.is_final();
+        let own = &mut all[index];
+        own.job = Some(job);
+        // It was killed together with its sender.
+        own.is_cut_off |= has_job_ended;
+
+        if own.report.state == State::Failed && own.report.reason == TERMINATED {
+            // The script may have sent that signal.
+            own.blame = Blame::Job;
+        } else if own.report.state == State::Failed && own.latest_retry.is_none() {
+            let last = last_failures.entry(job).or_insert((own.last, index));
+            *last = (own.last, index).max(*last);
+        }
+    }
+
+    for (job, (_, command)) in last_failures {
+        let is_own_stop =
+            describe_stop(&all[job].report).is_some() && !is_stopped_with(&all[job], &all[command]);
+        if all[job].report.state == State::Failed && !is_own_stop {
+            all[job].blame = Blame::Command;
+            all[command].stands_for_job = !is_in_loop(&all[command]);
+        }
+    }
+}
+
+/// Returns `true` if the platform has stopped `job` as its `command` failed.
+fn is_stopped_with(job: &Execution, command: &Execution) -> bool {
+    [job, command].iter().all(|own| own.report.state == State::Failed)
+        && describe_stop(&job.report).is_some()
+        && job.last.since(command.last) <= SHUTDOWN_TIME
+}

@@ -1,0 +1,38 @@
+//! What the monitor needs to know of an execution in order to tell of it.
+
+use skald_model::{TimeRange, Timestamp};
+
+use super::id::{ExecutionId, IncidentId, IncidentKind};
+use crate::outcome::finding::Status;
+
+/// The outcome of one execution.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// The execution.
+    pub execution: ExecutionId,
+    /// The job around it, if that has failed with it. The two are one incident, whichever is reported first.
+    pub job: Option<ExecutionId>,
+    /// From its start to its end, or to its last report.
+    pub times: TimeRange,
+    /// The time of the newest entry that is known to be about it.
+    pub observed: Timestamp,
+    /// Its own status.
+    pub status: Status,
+    /// Set if it is an incident.
+    pub problem: Option<Problem>,
+    /// If it has been started again, the position of the verdict on the latest such start.
+    pub latest_retry: Option<usize>,
+    /// Whether it has ended so recently, by the times of the run's reports, that a retry can still make it no incident.
+    pub may_be_retried: bool,
+}
+
+/// An incident, as far as its execution determines it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// Its ID.
+    pub id: IncidentId,
+    /// What is wrong.
+    pub kind: IncidentKind,
+    /// Whether other executions can have the same incident, as those of a crash loop do.
+    pub is_shared: bool,
+}

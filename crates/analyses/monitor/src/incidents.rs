@@ -1,0 +1,328 @@
+//! The incidents of one run that have got an event, and when each is over. It does no I/O, and holds no text of any line.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::{Confidence, ExecutionId, IncidentId, IncidentKind, Problem, Run, Status, Verdict};
+use skald_model::time::TimestampExt as _;
+use skald_model::{TimeRange, Timestamp};
+use skald_runs::events::{Incident, RunEvent};
+use skald_runs::watch::Description;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::lifecycle::Stamp;
+
+/// A line can have a timestamp this far outside the reported times of its execution.
+const MAX_LINE_OFFSET: Duration = Duration::from_secs(5);
+
+/// Oldest first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Incidents(pub(crate) Vec<Recorded>);
+
+/// An incident that has got an event.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Recorded {
+    pub(crate) id: IncidentId,
+    pub(crate) kind: IncidentKind,
+    pub(crate) stage: Stage,
+    /// That of its first event, or of its follow-up.
+    pub(crate) stamp: Stamp,
+    /// Whether that event has been erased.
+    pub(crate) is_erased: bool,
+    execution: ExecutionId,
+    /// See [`Incident::times`].
+    first: Timestamp,
+    last: Timestamp,
+    opened_at: Timestamp,
+    cause: Cause,
+    has_follow_up: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    Open,
+    /// An event says that the run has gone on.
+    Corrected,
+    /// That event has been erased, perhaps before anybody has read it.
+    CorrectionErased,
+    /// It is over only because its lines were deleted, which is no news.
+    Dropped,
+}
+
+/// The cause that was told.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Cause {
+    signature: u64,
+    confidence: Confidence,
+    /// The number of lines in which it was found.
+    lines: u64,
+}
+
+/// Which verdict each recorded incident is about, and the reverse.
+pub(crate) struct Matching {
+    /// By the position of the incident.
+    pub(crate) verdicts: Vec<Option<usize>>,
+    /// The incident that stands for the problem of each verdict.
+    pub(crate) incidents: Vec<Option<usize>>,
+}
+
+impl Incidents {
+    /// Pairs the incidents with `verdicts`. IDs alone would not do: an incident may have been told while reports were missing, as that of
+    /// the job around a command, or of a run without reports.
+    pub(crate) fn find(&self, verdicts: &[Verdict]) -> Matching {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for (index, verdict) in verdicts.iter().enumerate() {
+            by_name.entry(verdict.execution.name()).or_default().push(index);
+        }
+        let jobs =
+            BTreeMap::from_iter(verdicts.iter().zip(0..).filter_map(|(own, index)| Some((own.job?, index))));
+
+        let mut matching = Matching { verdicts: Vec::new(), incidents: vec![None; verdicts.len()] };
+        for (position, recorded) in self.0.iter().enumerate() {
+            let namesakes = by_name.get(&recorded.execution.name()).into_iter().flatten().copied();
+            let mut own = recorded.nearest(namesakes, verdicts);
+            if recorded.kind == IncidentKind::Failed {
+                own = own.map(|index| jobs.get(&verdicts[index].execution).copied().unwrap_or(index));
+            }
+            matching.verdicts.push(own);
+            if let Some(index) = own.filter(|index| recorded.stands_for(&verdicts[*index])) {
+                matching.incidents[index] = Some(position);
+            }
+        }
+
+        let ids =
+            BTreeMap::from_iter(self.0.iter().zip(0..).map(|(recorded, position)| (recorded.id, position)));
+        for (verdict, incident) in verdicts.iter().zip(&mut matching.incidents) {
+            let shared = verdict.problem.filter(|problem| problem.is_shared);
+            *incident = shared.and_then(|problem| ids.get(&problem.id).copied()).or(*incident);
+        }
+        self.adopt_inferred(verdicts, &mut matching);
+        matching
+    }
+
+    /// Gives each incident that was inferred from lines to the execution whose reports have since shown the same problem.
+    fn adopt_inferred(&self, verdicts: &[Verdict], matching: &mut Matching) {
+        for (position, recorded) in self.0.iter().enumerate() {
+            if recorded.execution != ExecutionId::INFERRED || matching.verdicts[position].is_some() {
+                continue;
+            }
+            let has_cause = |(index, verdict): (usize, &Verdict)| {
+                let start =
+                    if index == 0 { Timestamp::MIN } else { verdict.times.start.minus(MAX_LINE_OFFSET) };
+                matching.incidents[index].is_none()
+                    && recorded.stands_for(verdict)
+                    && TimeRange::new(start, verdict.times.end.plus(MAX_LINE_OFFSET))
+                        .overlaps(recorded.first, recorded.last)
+            };
+            if let Some(index) = verdicts.iter().enumerate().position(has_cause) {
+                matching.verdicts[position] = Some(index);
+                matching.incidents[index] = Some(position);
+            }
+        }
+    }
+
+    /// Records a new incident of the execution of `verdict`, and returns its position.
+    pub(crate) fn open(
+        &mut self,
+        verdict: &Verdict,
+        problem: Problem,
+        description: &Description,
+        stamp: Stamp,
+    ) -> usize {
+        let mut id = problem.id;
+        while self.0.iter().any(|earlier| earlier.id == id) {
+            id = id.successor();
+        }
+
+        let cause_time = description.cause_time;
+        let is_inferred = verdict.execution == ExecutionId::INFERRED;
+        let times = if is_inferred { TimeRange::inclusive(cause_time, cause_time) } else { verdict.times };
+        self.0.push(Recorded {
+            id,
+            kind: problem.kind,
+            stage: Stage::Open,
+            stamp,
+            is_erased: false,
+            execution: verdict.execution,
+            first: times.start,
+            last: times.end - 1,
+            opened_at: stamp.time,
+            cause: Cause::new(&description.run, description.lines),
+            has_follow_up: false,
+        });
+        self.0.len() - 1
+    }
+
+    /// Returns the names of the executions that have an open incident.
+    pub(crate) fn open_executions(&self) -> BTreeSet<u64> {
+        self.0
+            .iter()
+            .filter(|recorded| recorded.is_open())
+            .map(|recorded| recorded.execution.name())
+            .collect()
+    }
+
+    /// Adds what a stored event shows. Events come oldest first.
+    pub(crate) fn add_event(&mut self, event: &RunEvent) {
+        // The corrections of release 0.4 name no incident.
+        let is_corrected = |recorded: &&mut Recorded| {
+            event.resolves.contains(&recorded.id) || (event.corrects.is_some() && event.execution.is_none())
+        };
+        if event.corrects.is_some() {
+            for recorded in self.0.iter_mut().filter(is_corrected) {
+                recorded.stage = Stage::Corrected;
+            }
+        }
+
+        let Some(incident) = event.incident else { return };
+        let stored = Recorded::from_event(event, incident);
+        match self.0.iter_mut().rfind(|recorded| recorded.id == incident.id) {
+            Some(known) if incident.is_follow_up => *known = Recorded { stage: known.stage, ..stored },
+            // Release 0.4 gave a recurrence the same ID.
+            Some(known) if event.execution.is_none() => known.stage = Stage::Open,
+            Some(_) => {}
+            None => self.0.push(stored),
+        }
+    }
+
+    /// Replaces what is remembered by what the `stored` events show, and notes which events have been erased.
+    pub(crate) fn compare_with(&mut self, stored: Self) {
+        let mut stored = BTreeMap::from_iter(stored.0.into_iter().map(|recorded| (recorded.id, recorded)));
+        for known in &mut self.0 {
+            let found = stored.remove(&known.id);
+            let is_corrected = found.is_some_and(|found| found.stage == Stage::Corrected);
+            known.stage = match known.stage {
+                _ if is_corrected => Stage::Corrected,
+                Stage::Corrected => Stage::CorrectionErased,
+                stage => stage,
+            };
+            known.is_erased = found.is_none_or(|found| known.has_follow_up && !found.has_follow_up);
+            if let Some(found) = found.filter(|found| found.has_follow_up) {
+                *known = Recorded { stage: known.stage, ..found };
+            }
+        }
+        self.0.extend(stored.into_values());
+        self.0.sort_by_key(|recorded| recorded.opened_at);
+    }
+}
+
+impl Recorded {
+    fn from_event(event: &RunEvent, incident: Incident) -> Self {
+        Self {
+            id: incident.id,
+            kind: IncidentKind::new(event.run.status, true).unwrap_or(IncidentKind::Crashing),
+            stage: Stage::Open,
+            stamp: Stamp::from_event(event),
+            is_erased: false,
+            execution: event.execution.map_or(ExecutionId::INFERRED, ExecutionId::first_launch),
+            first: incident.times.start,
+            last: incident.times.end - 1,
+            opened_at: incident.opened_at,
+            cause: Cause::new(&event.run, event.run.lines),
+            // What release 0.4 has told is not told again with a better cause.
+            has_follow_up: incident.is_follow_up || event.execution.is_none(),
+        }
+    }
+
+    /// Returns that of the launches with the name of its execution which it is about.
+    fn nearest(&self, namesakes: impl Iterator<Item = usize>, verdicts: &[Verdict]) -> Option<usize> {
+        let overlap = |index: &usize| {
+            let times = verdicts[*index].times;
+            (times.end - 1).min(self.last).saturating_sub(times.start.max(self.first))
+        };
+        let nearest = namesakes.max_by_key(overlap)?;
+        // The times of a launch grow as its reports arrive, and those of an inferred run shrink as its lines are deleted.
+        let is_same = self.execution == ExecutionId::INFERRED
+            || overlap(&nearest) >= -(MAX_LINE_OFFSET.as_nanos() as i64);
+        is_same.then_some(nearest)
+    }
+
+    /// Returns `true` if it is the incident of the problem in `verdict`. One that is over can happen again, unless it was a retry that
+    /// has ended it.
+    fn stands_for(&self, verdict: &Verdict) -> bool {
+        verdict.problem.is_some_and(|problem| {
+            problem.kind == self.kind
+                && (self.stage == Stage::Open || verdict.latest_retry.is_some() || problem.is_shared)
+        })
+    }
+
+    /// Returns `true` unless a stored event says that it is over.
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Open | Stage::CorrectionErased)
+    }
+
+    pub(crate) fn is_inferred(&self) -> bool {
+        self.execution == ExecutionId::INFERRED
+    }
+
+    /// Returns `true` if it can still get a follow-up.
+    pub(crate) fn awaits_cause(&self) -> bool {
+        self.kind == IncidentKind::Failed && self.stage == Stage::Open && !self.has_follow_up
+    }
+
+    /// Returns `true` if `description` has another cause than the one that was told.
+    pub(crate) fn differs_from(&self, description: &Description) -> bool {
+        Cause::new(&description.run, 0).signature != self.cause.signature
+    }
+
+    /// Returns `true` if entries have arrived that give it a better cause. Deleting lines gives none.
+    pub(crate) fn has_new_cause(&self, description: &Description) -> bool {
+        let new = Cause::new(&description.run, description.lines);
+        let is_better = new.lines > self.cause.lines
+            || (new.lines == self.cause.lines && new.confidence > self.cause.confidence);
+        let is_explained = self.cause.confidence == Confidence::Low || is_better;
+        self.awaits_cause()
+            && self.differs_from(description)
+            && new.confidence > Confidence::Low
+            && is_explained
+    }
+
+    /// Records its follow-up.
+    pub(crate) fn explain(&mut self, description: &Description, stamp: Stamp) {
+        self.cause = Cause::new(&description.run, description.lines);
+        self.has_follow_up = true;
+        self.stamp = stamp;
+    }
+
+    /// Returns `true` if it is over, given the verdict on its `own` execution and the `status` of the latest start of that.
+    pub(crate) fn is_over(&self, own: &Verdict, status: Status) -> bool {
+        let is_withdrawn = own.problem.is_none();
+        match (self.kind, status) {
+            (_, Status::Succeeded) => true,
+            (IncidentKind::Crashing, _) => false,
+            (_, Status::Running) => true,
+            (_, Status::Stopped)
+            | (IncidentKind::Failed, Status::Waiting | Status::Retrying | Status::Cancelled)
+            | (IncidentKind::Lost, Status::Waiting | Status::Retrying) => is_withdrawn,
+            _ => false,
+        }
+    }
+
+    /// Returns how long ago, at `time`, its cause was logged or its execution ended.
+    pub(crate) fn age(&self, time: Timestamp) -> Duration {
+        time.since(self.last)
+    }
+
+    /// Returns what an event says of it. That `is_message` if it is the first event or the follow-up.
+    pub(crate) fn to_incident(self, is_message: bool) -> Incident {
+        Incident {
+            id: self.id,
+            opened_at: self.opened_at,
+            is_follow_up: is_message && self.has_follow_up,
+            times: TimeRange::inclusive(self.first, self.last),
+        }
+    }
+}
+
+impl Cause {
+    fn new(run: &Run, lines: u64) -> Self {
+        Self {
+            signature: xxh3_64(run.signature.as_bytes()),
+            confidence: run.confidence.unwrap_or(Confidence::Low),
+            lines,
+        }
+    }
+}
