@@ -41,7 +41,11 @@ async fn describe(config: Config, tenants: &[String]) -> Result<String> {
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &registry)
         .context("runtime_config.file")?;
     let catalog = stores::open(&config, &config.common.storage, Access::Read).await?;
-    if Purpose::read(&catalog).await? == Purpose::Archive {
+    let purpose = Purpose::read(&catalog).await?;
+    if purpose == Purpose::Unknown {
+        return Ok(format!("nothing to remove: {}\n", skald_storage::purpose::SUSPENDED));
+    }
+    if purpose == Purpose::Archive {
         let location = config.common.storage.location();
         return Ok(format!(
             "nothing to remove: {location} is an archive, and retention never applies to one\n"

@@ -56,6 +56,8 @@ pub(super) struct NodeContext {
     pub(super) deletes: Arc<skald_removal::Service>,
     /// Whether retention applies to this store.
     pub(super) expires_entries: bool,
+    /// Whether retention is enabled, but the purpose of the store is unknown.
+    pub(super) is_retention_suspended: bool,
     /// Keeps retention from deleting entries after the clock has jumped ahead.
     pub(super) clock_guard: Arc<ClockGuard>,
     /// The tables that receive expired entries, if this is a compactor and an archive is configured.
@@ -154,7 +156,8 @@ impl NodeContext {
             &registry,
         )?;
 
-        let expires_entries = Box::pin(applies_retention(config, &catalog)).await?;
+        let purpose = Box::pin(Purpose::settle(&catalog)).await?;
+        let expires_entries = applies_retention(config, purpose);
         let max_jump = if expires_entries { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
 
@@ -170,6 +173,7 @@ impl NodeContext {
             audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
             expires_entries,
+            is_retention_suspended: removal.retention_enabled && purpose == Purpose::Unknown,
             was_store_behind: !formats.is_current(),
             clock_guard: Arc::new(clock_guard),
             archive,
@@ -329,10 +333,9 @@ async fn prepare_store(
 }
 
 /// Returns `true` if retention is enabled and the store is known to be live.
-async fn applies_retention(config: &Config, catalog: &Catalog) -> Result<bool> {
-    let purpose = Purpose::settle(catalog).await?;
+fn applies_retention(config: &Config, purpose: Purpose) -> bool {
     if !config.compactor.removal.retention_enabled {
-        return Ok(false);
+        return false;
     }
 
     let location = config.common.storage.location();
@@ -345,7 +348,7 @@ async fn applies_retention(config: &Config, catalog: &Catalog) -> Result<bool> {
         ),
         Purpose::Unknown => tracing::error!(location, "{}", purpose::SUSPENDED),
     }
-    Ok(purpose == Purpose::Live)
+    purpose == Purpose::Live
 }
 
 async fn open_archive(config: &Config, targets: &Targets, live: &Catalog) -> Result<Option<Arc<Catalog>>> {

@@ -44,6 +44,7 @@ pub(super) struct ProcessReporter {
     replication_factor: usize,
     roles: Vec<Arc<dyn RunningRole>>,
     alarms: Alarms,
+    is_retention_suspended: bool,
     catalog: Arc<Catalog>,
     tasks: Tasks,
 }
@@ -74,6 +75,7 @@ impl ProcessReporter {
             replication_factor: if replicates { config.common.replication_factor } else { 0 },
             roles: roles.running.clone(),
             alarms: context.alarms.clone(),
+            is_retention_suspended: context.is_retention_suspended,
             catalog: context.catalog.clone(),
             tasks: context.tasks.clone(),
         }
@@ -89,6 +91,9 @@ impl ProcessReporter {
 
         if self.catalog.since_corrupt_block().is_some_and(|age| age < DAMAGE_LASTS) {
             conditions.push(Condition::new(Fault::BlockDamaged, ""));
+        }
+        if self.is_retention_suspended {
+            conditions.push(Condition::new(Fault::RetentionSuspended, ""));
         }
         for (setting, error) in self.tasks.reload_errors().lock().iter() {
             conditions.push(Condition::new(Fault::FileInvalid, format!("{setting}: {error}")));
