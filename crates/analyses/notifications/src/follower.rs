@@ -8,17 +8,22 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_model::time::{MINUTE, TimestampExt as _};
-use skald_model::{Direction, Error, Kind, LabelPolicy, Result, TenantId, TimeRange, Timestamp, rfc3339};
+use skald_model::{
+    Direction, Error, Kind, LabelPolicy, LogEntry, Result, TenantId, TimeRange, Timestamp, rfc3339,
+};
 use skald_monitor::{Backlogs, Feed, Novelty, Source};
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
+use skald_runs::events::RunEvent;
 use skald_runtime::{Clock, FairQueue};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::channels::Channels;
-use crate::ledger::{Ledger, Reference};
-use crate::occurrence::{Occurrence, has_precedent};
+use crate::event::Event;
+use crate::ledger::Ledger;
+use crate::occurrence::{Occurrence, has_precedent, line_key};
 use crate::outbox::{Notification, Outbox, Reserve, Room};
+use crate::reference::Reference;
 use crate::subscription::{Mode, Subscription};
 
 const PAGE_ENTRIES: usize = 1000;
@@ -250,15 +255,39 @@ impl<S: State> Pass<'_, S> {
         mut range: TimeRange,
         novelty: Novelty,
     ) -> Result<TimeRange> {
-        let entries = read(analyzer, &self.subscription.query, &mut range).await?;
-        let occurrences = Occurrence::read(analyzer, &entries).await?;
+        let matches = read(analyzer, &self.subscription.query, &mut range).await?;
+        self.report_partial(&matches, range);
+
+        // The stages only select events. Whoever was told of an incident also hears of its end, whatever they select.
+        let mut stored = Page::default();
+        if self.subscription.selector.names_events() {
+            stored = read(analyzer, &self.subscription.selector.to_string(), &mut range).await?;
+            self.report_partial(&stored, range);
+        }
+        let events = Event::read(analyzer, &stored, &matches).await?;
+
+        let of_events: BTreeSet<_> = events.iter().map(|event| event.entry).collect();
+        let mut lines = matches.to_vec();
+        lines.retain(|entry| {
+            range.contains(entry.timestamp) && (events.is_empty() || !of_events.contains(&line_key(entry)))
+        });
+        self.add_lines(analyzer, &lines, novelty).await?;
+        self.tell(|ledger| events.iter().flat_map(|event| self.add_event(ledger, event)).collect());
+        Ok(range)
+    }
+
+    fn report_partial(&mut self, entries: &Page, range: TimeRange) {
         if let Some(warning) =
             entries.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING))
         {
             self.report_unreadable(range, &Error::unavailable(warning.clone()));
         }
+    }
+
+    async fn add_lines(&self, analyzer: &Analyzer, entries: &[LogEntry], novelty: Novelty) -> Result<()> {
         let mode = self.subscription.mode;
-        let lines = occurrences.iter().filter(|occurrence| occurrence.event.is_none());
+        let occurrences = Occurrence::read(analyzer, entries).await?;
+        let lines = occurrences.iter();
 
         let mut asked = BTreeSet::new();
         for line in lines.clone() {
@@ -278,37 +307,23 @@ impl<S: State> Pass<'_, S> {
         } else {
             self.ledger(|ledger| ledger.add_late_lines(lines, mode, self.now()));
         }
-
-        if self.subscription.selector.names_events() {
-            self.add_events(analyzer, &occurrences, &mut range).await?;
-        }
-        Ok(range)
+        Ok(())
     }
 
-    async fn add_events(
-        &self,
-        analyzer: &Analyzer,
-        matches: &[Occurrence],
-        range: &mut TimeRange,
-    ) -> Result<()> {
-        let recoveries = read(analyzer, &self.subscription.recovery_query(), range).await?;
-        let recoveries = Occurrence::read(analyzer, &recoveries).await?;
-
-        let mut events: Vec<_> = matches
-            .iter()
-            .map(|event| (event, true))
-            .chain(recoveries.iter().map(|event| (event, false)))
-            .collect();
-        events.retain(|(event, _)| range.contains(event.time));
-        events.sort_by_key(|(event, _)| event.time);
-        self.tell(|ledger| {
-            let now = self.now();
-            events
-                .into_iter()
-                .filter_map(|(event, is_match)| ledger.add_event(event, is_match, now))
-                .collect()
-        });
-        Ok(())
+    fn add_event(&self, ledger: &mut Ledger, event: &Event) -> Vec<Reference> {
+        ledger.add_event(event, self.now()).unwrap_or_else(|reason| {
+            let RunEvent { kind, locator, incident, .. } = &event.stored;
+            tracing::debug!(
+                tenant = %self.follower.tenant,
+                subscription = self.subscription.name,
+                run = locator.key.run,
+                incident = incident.as_ref().map(|incident| tracing::field::display(incident.id)),
+                event = %kind,
+                ?reason,
+                "not telling of an event"
+            );
+            Vec::new()
+        })
     }
 
     fn now(&self) -> Timestamp {

@@ -11,6 +11,7 @@
 //! # Guarantees
 //! - A channel gets each notification at least once, and a repeat has the same ID.
 //! - A subscription covers each matching line and run with a message, however late they are.
+//! - Each incident of a run is told once or counted once, and corrected once, in whichever order and however often its events are read.
 //! - A ledger and its outbox change in one step, so they can be saved at any time. What a subscription puts there has no log text.
 //!
 //! # Non-goals
@@ -30,10 +31,12 @@
 //! ```
 
 mod channels;
+mod event;
 mod follower;
 mod ledger;
 mod occurrence;
 mod outbox;
+mod reference;
 mod render;
 pub mod size;
 mod subscription;
@@ -43,10 +46,11 @@ pub use channels::{
     Dispatcher, Holder, Host, Transport, WebUi, validate_channels,
 };
 pub use follower::{Follower, State, is_retryable};
-pub use ledger::{Ledger, Reference};
+pub use ledger::Ledger;
 pub use outbox::{
     ALERTMANAGER_CHANNEL, LOSS_ANNOTATION, Notification, Outbox, Outcome, Reserve, Status, VIEW_ANNOTATION,
     mask_credentials, predates_delete, without_own,
 };
+pub use reference::Reference;
 pub use render::Renderer;
 pub use subscription::{Mode, Subscription};

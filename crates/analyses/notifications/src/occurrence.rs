@@ -1,13 +1,12 @@
-//! Finds the *occurrences* among matching entries: each record once, with its [kind](skald_analysis::errors), and each event, with its run.
+//! Finds the *occurrences* among matching entries: each record once, with its [kind](skald_analysis::errors).
 
 use skald_analysis::errors::{self, Identified};
 use skald_analysis::{Analyzer, Pager, Selection};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
+use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp};
 use skald_records::Record;
 use skald_records::origin::{INSTANCE, Origin, Part};
-use skald_runs::events::RunEvent;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::subscription::Subscription;
@@ -16,14 +15,14 @@ use crate::subscription::Subscription;
 const PRECEDENT_LINES: usize = 500;
 const PRECEDENT_WORDS: usize = 12;
 
-/// A record that has a matching line, or a matching event.
+/// A record that has a matching line.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Occurrence {
     /// The position of its entry among those that were read. That is the lead line of a record.
     pub(crate) index: usize,
     /// The time of that entry.
     pub(crate) time: Timestamp,
-    /// The [key](entry_key) of that entry, if it is a line.
+    /// The [key](line_key) of that entry, or that [of an event](crate::event::Event::key).
     pub(crate) line: u64,
     /// The time of the first line of its record, which is the same whichever of its lines were read.
     pub(crate) start: Timestamp,
@@ -37,42 +36,20 @@ pub(crate) struct Occurrence {
     pub(crate) stream: u64,
     /// A hash of its stream and its [writer](Origin::writer).
     pub(crate) writer: u64,
-    /// For an event, a hash of the schedule that has started its run, and of its namespace and cluster.
-    pub(crate) schedule: Option<u64>,
-    pub(crate) event: Option<Box<RunEvent>>,
 }
 
 impl Occurrence {
-    /// Returns the occurrences among `entries`. The events come first, and both they and the records keep their order.
+    /// Returns the occurrences among `entries`, in their order.
     pub(crate) async fn read(analyzer: &Analyzer, entries: &[LogEntry]) -> Result<Vec<Self>> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
 
-        // The copies share their lines and labels with the page, which has reserved them.
-        let copies = entries.to_vec();
-        let events = analyzer.compute(move |_| Ok(Vec::from_iter(copies.iter().map(parse_event)))).await?;
-
         let mut occurrences = Vec::new();
-        let mut positions = Vec::new();
-        for (index, (entry, event)) in entries.iter().zip(events).enumerate() {
-            if let Some(event) = event {
-                occurrences.push(Self {
-                    kind: run_key(&event),
-                    schedule: schedule_key(&event, entry),
-                    event: Some(Box::new(event)),
-                    ..Self::new(index, entry)
-                });
-            } else {
-                positions.push(index);
-            }
-        }
-
-        let lines = Vec::from_iter(positions.iter().map(|index| entries[*index].clone()));
         for Identified { lead, start, kind, writer, has_more_lines } in
-            errors::identify(analyzer, &lines).await?
+            errors::identify(analyzer, entries).await?
         {
-            let line = Self::new(positions[lead], &lines[lead]);
+            let line = Self::new(lead, &entries[lead]);
             let kind = xxh3_64_with_seed(&line.service.to_le_bytes(), kind);
             occurrences.push(Self { start, has_more_lines, kind, writer, ..line });
         }
@@ -93,27 +70,8 @@ impl Occurrence {
     }
 }
 
-/// Returns a hash that tells `entry` from the others of its time. That of an event is its kind, which stays if the event is written again.
-pub(crate) fn entry_key(entry: &LogEntry) -> u64 {
-    parse_event(entry).map_or_else(|| line_key(entry), |event| run_key(&event))
-}
-
-fn parse_event(entry: &LogEntry) -> Option<RunEvent> {
-    entry.labels.stream.get(events::LABEL)?;
-    RunEvent::parse(entry.timestamp, &entry.line)
-}
-
-fn run_key(event: &RunEvent) -> u64 {
-    xxh3_64(format!("{}={}", event.locator.key.by, event.locator.key.run).as_bytes())
-}
-
-fn schedule_key(event: &RunEvent, entry: &LogEntry) -> Option<u64> {
-    let schedule = event.run.schedule()?;
-    let namespace = Origin::for_entry(entry).get(Part::Namespace).unwrap_or(&event.run.usage.account);
-    Some(xxh3_64(format!("{:?}", (entry.labels.stream.get("cluster"), namespace, schedule)).as_bytes()))
-}
-
-fn line_key(entry: &LogEntry) -> u64 {
+/// Returns a hash of the stored entry, which no stage of a query changes.
+pub(crate) fn line_key(entry: &LogEntry) -> u64 {
     xxh3_64(format!("{:?}", (entry.stream, entry.identity)).as_bytes())
 }
 

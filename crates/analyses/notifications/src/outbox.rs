@@ -12,7 +12,7 @@ use skald_model::text::truncated;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp, ansi};
 
-use crate::ledger::Reference;
+use crate::reference::Reference;
 use crate::size::{pairs_bytes, text_bytes};
 
 /// Annotations with this prefix are for Skald, and are not sent.
@@ -34,7 +34,7 @@ const MAX_HISTORY: usize = 50;
 const MAX_PENDING: usize = 2000;
 /// From this size on, a backlog is full for subscriptions.
 const MAX_SUBSCRIBED: usize = MAX_PENDING / 2;
-/// How many keys of events that were told are remembered, for up to [`MAX_AGE`]. Most events have two.
+/// How many keys of events that were told are remembered, for up to [`MAX_AGE`]. An event has one or two.
 const MAX_TOLD_KEYS: usize = 10_000;
 /// Longer labels and annotations are cut.
 const MAX_TEXT_BYTES: usize = 8 << 10;
@@ -290,9 +290,8 @@ impl Outbox {
             notification.error = error.to_owned();
             notification.status = status;
             notification.finished_at = (status != Status::Retrying).then_some(now);
-            // Without a view, it only said that its event could not be read.
-            if status == Status::Sent && !notification.view.is_empty() {
-                self.told_events.extend(notification.event_keys().map(|key| (key, now)));
+            if status == Status::Sent {
+                self.told_events.extend(notification.told_keys().map(|key| (key, now)));
             }
         }
         has_changed
@@ -362,6 +361,12 @@ impl Notification {
             if self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0 { self.reference } else { None };
         let keys = reference.into_iter().flat_map(|reference| reference.event_keys());
         keys.map(|key| xxhash_rust::xxh3::xxh3_64_with_seed(self.channel.as_bytes(), key))
+    }
+
+    /// Returns the [event keys](Self::event_keys) that count as told once it is sent.
+    pub(crate) fn told_keys(&self) -> impl Iterator<Item = u64> {
+        // Without a view, it only says that its event could not be read.
+        (!self.view.is_empty()).then(|| self.event_keys()).into_iter().flatten()
     }
 
     /// Returns the number of alerts that it stands for.

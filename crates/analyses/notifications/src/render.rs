@@ -16,14 +16,20 @@ use skald_runs::events::{EventKind, RunEvent};
 use url::form_urlencoded;
 
 use crate::channels::TOOLS;
-use crate::ledger::{CAPACITY, News, Reference};
-use crate::occurrence::{Occurrence, entry_key};
+use crate::event::Event;
+use crate::ledger::CAPACITY;
+use crate::occurrence::{Occurrence, line_key};
 use crate::outbox::{Notification, VIEW_ANNOTATION, mask_credentials, without_own};
+use crate::reference::{Message, News, Reference, RunNews};
 use crate::subscription::{Mode, Subscription};
 
 /// The notifications of one message for which the last metrics are read, and the examples of a summary.
 const MAX_DETAILED: usize = 10;
 const PAGE_EVENTS: usize = 500;
+/// The examples of a summary are looked for in this many pages of events.
+const MAX_EXAMPLE_PAGES: usize = 10;
+/// A correction names this many of its incidents.
+const MAX_NAMED_INCIDENTS: usize = 100;
 const EXCERPT_BYTES: usize = 260;
 /// A link shows this much around the lines.
 const LINK_MARGIN: Duration = Duration::from_mins(1);
@@ -36,7 +42,7 @@ pub struct Renderer<'r> {
     subscription: &'r Subscription,
     /// The entries that were read last.
     page: Page,
-    /// The positions in `page`, by time and [key](entry_key).
+    /// The positions in `page`, by time and by each of their [keys](entry_keys).
     positions: HashMap<(Timestamp, u64), usize>,
     rendered: usize,
     /// The signatures whose incidents have been counted.
@@ -74,7 +80,7 @@ impl<'r> Renderer<'r> {
         self.rendered += 1;
         let is_detailed = self.rendered <= MAX_DETAILED;
 
-        if reference.is_for_run()
+        if let News::Run(news) = reference.news
             && let Some(mut event) = RunEvent::parse(entry.timestamp, &entry.line)
         {
             // A message shows the first run with each cause, and can do without this count.
@@ -84,7 +90,12 @@ impl<'r> Renderer<'r> {
                         .await
                         .unwrap_or_default();
             }
-            describe_run(notification, reference, &event, &entry.labels.stream);
+            if news.message == Some(Message::Correction) && event.is_incident() {
+                describe_partial_recovery(notification, &event);
+            } else {
+                describe_run(notification, reference, news, &event, &entry.labels.stream);
+            }
+            label_incidents(notification, &event, news);
             if is_detailed
                 && event.run.status == Status::Succeeded
                 && let Some(line) = self.last_metrics(&event.run).await
@@ -105,7 +116,8 @@ impl<'r> Renderer<'r> {
 
     async fn find(&mut self, reference: &Reference) -> Result<Option<LogEntry>> {
         let last = reference.last;
-        let wanted = (last, if reference.is_for_run() { reference.kind } else { reference.line });
+        let is_legacy = matches!(reference.news, News::Run(RunNews { message: None, .. }));
+        let wanted = (last, if is_legacy { reference.kind } else { reference.line });
         if !self.positions.contains_key(&wanted) {
             let selection = if reference.is_for_run() {
                 Selection {
@@ -124,7 +136,13 @@ impl<'r> Renderer<'r> {
 
                 let entries = self.page.to_vec();
                 let keys = self.analyzer.compute(move |_| {
-                    Ok(entries.iter().map(|entry| (entry.timestamp, entry_key(entry))).zip(0..).collect())
+                    let mut positions = HashMap::new();
+                    for (position, entry) in entries.iter().enumerate() {
+                        positions.extend(
+                            entry_keys(entry).into_iter().map(|key| ((entry.timestamp, key), position)),
+                        );
+                    }
+                    Ok(positions)
                 });
                 self.positions = keys.await?;
             }
@@ -141,26 +159,16 @@ impl<'r> Renderer<'r> {
     ) -> Result<bool> {
         let selection = Selection { query: self.subscription.query.clone(), range: reference.times() };
         let entries = Pager::new(&self.analyzer, selection, Direction::Backward).next(PAGE_EVENTS).await?;
-        let occurrences = Occurrence::read(&self.analyzer, &entries).await?;
 
         // The range can also have entries of an earlier summary.
         let max_examples = if is_partial { MAX_DETAILED } else { MAX_DETAILED.min(reference.count as usize) };
-        let mut kinds = HashSet::new();
-        let mut examples = Vec::new();
-        for occurrence in &occurrences {
-            let example = match occurrence.event.as_deref() {
-                Some(RunEvent { is_late: false, .. }) => continue,
-                Some(RunEvent { run, .. }) => {
-                    format!("Run {} ({}){}", run.title(), run.status, phrase(": ", &run.cause))
-                }
-                None => String::from_utf8_lossy(&entries[occurrence.index].line).into_owned(),
-            };
-            if examples.len() < max_examples && kinds.insert(occurrence.kind) {
-                examples.push(excerpt(&example, ""));
-            }
-        }
-
         let is_for_runs = self.subscription.is_for_runs();
+        let mut examples = if is_for_runs {
+            self.late_runs(&entries, max_examples).await?
+        } else {
+            self.late_lines(&entries, max_examples).await?
+        };
+
         let count = reference.count;
         let noun = if is_for_runs { "run" } else { "line" };
         let subject = match count {
@@ -178,6 +186,48 @@ impl<'r> Renderer<'r> {
             if is_for_runs { with_times("tab=runs", reference) } else { self.view(reference) };
         // Erased events are written again, so their runs remain to be told.
         Ok(is_for_runs || !entries.is_empty())
+    }
+
+    /// Returns a line about each of the newest runs that have a late event among `matches`.
+    async fn late_runs(&self, matches: &[LogEntry], limit: usize) -> Result<Vec<String>> {
+        let (Some(newest), Some(oldest)) = (matches.first(), matches.last()) else { return Ok(Vec::new()) };
+        let stored = Selection {
+            query: format!(r#"{} |= `"late":true`"#, self.subscription.selector),
+            range: TimeRange::inclusive(oldest.timestamp, newest.timestamp),
+        };
+        let mut pager = Pager::new(&self.analyzer, stored, Direction::Backward);
+
+        let mut runs = HashSet::new();
+        let mut examples = Vec::new();
+        for _ in 0..MAX_EXAMPLE_PAGES {
+            let page = pager.next(PAGE_EVENTS).await?;
+            for event in Event::read(&self.analyzer, &page, matches).await? {
+                let run = &event.stored.run;
+                if event.is_match && examples.len() < limit && runs.insert(event.run) {
+                    examples.push(excerpt(
+                        &format!("Run {} ({}){}", run.title(), run.status, phrase(": ", &run.cause)),
+                        "",
+                    ));
+                }
+            }
+            if pager.is_done() || examples.len() == limit {
+                break;
+            }
+        }
+        Ok(examples)
+    }
+
+    /// Returns one of `entries` for each of their first kinds.
+    async fn late_lines(&self, entries: &[LogEntry], limit: usize) -> Result<Vec<String>> {
+        let mut kinds = HashSet::new();
+        let mut occurrences = Occurrence::read(&self.analyzer, entries).await?;
+        occurrences.retain(|occurrence| kinds.insert(occurrence.kind));
+
+        let lines = occurrences
+            .iter()
+            .take(limit)
+            .map(|occurrence| String::from_utf8_lossy(&entries[occurrence.index].line));
+        Ok(lines.map(|line| excerpt(&line, "")).collect())
     }
 
     async fn last_metrics(&self, run: &Run) -> Option<String> {
@@ -251,17 +301,22 @@ impl<'r> Renderer<'r> {
     }
 }
 
+/// Returns the keys by which references name `entry`. One of release 0.4 names only the run of an event.
+fn entry_keys(entry: &LogEntry) -> Vec<u64> {
+    let Some(event) = Event::parse(entry) else { return vec![line_key(entry)] };
+    event.split().iter().flat_map(|part| [part.key(), part.run]).collect()
+}
+
 fn with_times(page: &str, reference: &Reference) -> String {
     format!("{page}&from={}&to={}", reference.first.minus(LINK_MARGIN), reference.last.plus(LINK_MARGIN))
 }
 
-fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
+fn summarize_run(event: &RunEvent, count: u64, news: RunNews) -> String {
     let run = &event.run;
-    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.needs_action && before.status == Status::Waiting);
     let outcome = match run.status {
         Status::Running if event.is_incident() => "keeps crashing".to_owned(),
         Status::Running if event.kind == EventKind::Interrupted => "was restarted after a failure".to_owned(),
-        Status::Running if was_stuck => "has started".to_owned(),
+        Status::Running if event.corrects == Some(Status::Waiting) => "has started".to_owned(),
         Status::Running => "is running again".to_owned(),
         Status::Waiting if run.is_incident() => "cannot start".to_owned(),
         Status::Waiting | Status::Retrying | Status::Lost => format!("is {}", run.status),
@@ -272,30 +327,44 @@ fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
     };
 
     let title = run.title();
-    let schedule = run.schedule().unwrap_or_default();
-    let noun = |count| if count == 1 { "run" } else { "runs" };
-    match reference.news {
-        News::Run { is_digest: true, .. } => {
-            let count = reference.count;
+    let command =
+        if run.total_executions > 1 { phrase(" (command ", &run.command_id) } else { String::new() };
+    let outcome = if command.is_empty() { outcome } else { format!("{outcome}{command})") };
+    let runs = |count| if count == 1 { "run" } else { "runs" };
+    match (news, run.schedule()) {
+        (RunNews { is_digest: true, .. }, Some(schedule)) => {
             format!(
                 "Schedule {schedule}: {count} more {} with this problem. The latest, {title}, {outcome}",
-                noun(count)
+                runs(count)
             )
         }
-        News::Run { closed_failures: Some(count), .. } => {
+        (RunNews { is_digest: true, .. }, None) => {
+            let noun = if count == 1 { "incident" } else { "incidents" };
+            format!("Run {title}: {count} more {noun} with this cause. In the latest, it {outcome}")
+        }
+        (RunNews { closed_failures: Some(count), .. }, Some(schedule)) => {
             format!(
                 "Schedule {schedule} works again, after {count} {} with problems. Run {title} {outcome}",
-                noun(count)
+                runs(count)
             )
+        }
+        (RunNews { message: Some(Message::FollowUp), .. }, _) => {
+            format!("Run {title} {outcome}: the cause has arrived")
         }
         _ => format!("Run {title} {outcome}"),
     }
 }
 
-fn describe_run(notification: &mut Notification, reference: &Reference, event: &RunEvent, labels: &Labels) {
+fn describe_run(
+    notification: &mut Notification,
+    reference: &Reference,
+    news: RunNews,
+    event: &RunEvent,
+    labels: &Labels,
+) {
     let RunEvent { run, locator, .. } = event;
     let is_restart = event.kind == EventKind::Interrupted;
-    notification.annotate("summary", summarize_run(event, reference));
+    notification.annotate("summary", summarize_run(event, reference.count, news));
 
     let category = run.category.map_or_default(|category| category.to_string());
     let duration = run
@@ -306,9 +375,10 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
     let pod = Labels::from_pairs((!run.pod.is_empty()).then_some(("pod", &*run.pod)));
 
     let facts = [
-        ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
+        ("Cause: ", (event.is_incident() || run.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Restarts: ", (is_restart || run.own_restarts() > 0).then(|| run.restarts.to_string())),
         ("Verdict: ", run.describe_verdict()),
+        ("Command: ", (!run.command_id.is_empty()).then(|| describe_command(run))),
         ("", run.next.seen.map(|seen| seen.to_string())),
         // The cause of a run that cannot start already has the platform's words.
         ("", run.platform.as_ref().filter(|platform| !platform.needs_action).map(ToString::to_string)),
@@ -347,7 +417,9 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("category", &category),
         ("schedule", run.schedule().unwrap_or_default()),
         ("task", &run.task),
+        ("command_id", &run.command_id),
     ]);
+
     // Each success has its own results, and a run that has recovered has no signature.
     notification.cause = format!(
         "{status}\n{}",
@@ -370,13 +442,56 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
     }
     notification.sources = Some(TimeRange::inclusive(locator.first, reference.last.max(run.last.0)));
     notification.is_good_news = !event.is_incident();
-    notification.view = encode(&[
+    notification.view = run_view(event);
+}
+
+/// Describes the correction in an event that has another incident, of which a notification of its own tells.
+fn describe_partial_recovery(notification: &mut Notification, event: &RunEvent) {
+    let run = &event.run;
+    notification.annotate(
+        "summary",
+        format!("Run {}: an earlier incident is over, but its status is {}", run.title(), run.status),
+    );
+    notification.set_labels(&[
+        ("run", &run.id),
+        ("run_key", &event.locator.key.run),
+        ("owner", &run.usage.owner),
+    ]);
+    notification.cause.clone_from(&notification.id);
+    notification.is_good_news = true;
+    notification.view = run_view(event);
+}
+
+fn run_view(event: &RunEvent) -> String {
+    let RunEvent { run, locator, .. } = event;
+    encode(&[
         ("tab", "runs"),
         ("run", &format!("{}={}", run.by, run.id)),
         ("query", &locator.query),
         ("from", &locator.first.to_string()),
         ("to", "now"),
-    ]);
+    ])
+}
+
+/// Names the incident that a notification tells of, or those that it corrects. A digest stands for many.
+fn label_incidents(notification: &mut Notification, event: &RunEvent, news: RunNews) {
+    match event.incident {
+        _ if news.is_digest => {}
+        Some(incident) if news.message != Some(Message::Correction) => {
+            let follow_up = if news.message == Some(Message::FollowUp) { "true" } else { "" };
+            notification.set_labels(&[("incident", &incident.id.to_string()), ("follow_up", follow_up)]);
+        }
+        _ => {
+            let resolved =
+                Vec::from_iter(event.resolves.iter().take(MAX_NAMED_INCIDENTS).map(ToString::to_string));
+            notification.set_labels(&[("resolves", &resolved.join(","))]);
+        }
+    }
+}
+
+fn describe_command(run: &Run) -> String {
+    let name = &run.usage.job_name;
+    if name.is_empty() { run.command_id.clone() } else { format!("{} ({name})", run.command_id) }
 }
 
 /// Returns the pod, or else the node or the file, with the name of its label in a notification.

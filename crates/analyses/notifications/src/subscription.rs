@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_logql::{Expr, canonical};
-use skald_model::{Selector, events};
+use skald_model::{Selector, TenantId, events};
 
 use crate::outbox::Pairs;
 
@@ -52,17 +52,43 @@ impl Subscription {
         })
     }
 
-    /// Returns `true` if it follows the events of runs.
-    pub fn is_for_runs(&self) -> bool {
-        self.selector
-            .matchers
-            .iter()
-            .any(|matcher| &*matcher.name == events::LABEL && &*matcher.value == events::RUN)
+    /// Returns the key of the member that must evaluate it, if that matters. The member that monitors the runs of `tenant` has all
+    /// subscriptions to them: only it learns that there are runs, and it can drop the duplicates among their notifications.
+    pub fn owner_key<'t>(&self, tenant: &'t TenantId) -> Option<&'t str> {
+        self.is_for_runs().then(|| skald_monitor::owner_key(tenant))
     }
 
-    /// Returns the query for the events in which a run goes on. Who was told of an incident of the run or of its schedule hears of
-    /// those, whatever the filter.
-    pub(crate) fn recovery_query(&self) -> String {
-        format!(r#"{} |= `"event":"resumed"` or `"corrects":` or `"status":"succeeded"`"#, self.selector)
+    /// Returns `true` if its selector admits the events of runs.
+    pub(crate) fn is_for_runs(&self) -> bool {
+        let mut matchers = self.selector.matchers.iter().filter(|matcher| &*matcher.name == events::LABEL);
+        self.selector.names_events() && matchers.all(|matcher| matcher.matches(events::RUN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::limits::Dialect;
+
+    use super::*;
+
+    #[test]
+    fn every_subscription_to_runs_is_placed_with_the_monitor() {
+        let tenant = TenantId::new("a").unwrap();
+        for (query, is_for_runs) in [
+            (r#"{__event__="run", team="a"} | json"#, true),
+            (r#"{__event__=~"run|node"}"#, true),
+            (r#"{__event__="node"}"#, false),
+            (r#"{__event__!="run", app="a"}"#, false),
+            (r#"{app="a"}"#, false),
+        ] {
+            let expr = skald_logql::parse_with(query, Dialect::Loki).unwrap();
+            let subscription =
+                Subscription::new(String::new(), Mode::All, expr, Pairs::new(), Pairs::new()).unwrap();
+            assert_eq!(
+                subscription.owner_key(&tenant),
+                is_for_runs.then(|| skald_monitor::owner_key(&tenant)),
+                "{query}"
+            );
+        }
     }
 }

@@ -6,10 +6,12 @@ mod cost;
 mod curves;
 mod errors;
 mod events;
+mod lists;
 mod origin;
 mod patterns;
 mod runs;
 mod search;
+mod subscriptions;
 
 use serde_json::{Value, json};
 

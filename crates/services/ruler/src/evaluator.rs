@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skald_ingestion_rules::credentials;
 use skald_model::text::truncated;
-use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
 use skald_notifications::is_retryable;
 use skald_runtime::pool::{Cancellation, WorkPool};
 

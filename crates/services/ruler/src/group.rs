@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use skald_model::{Error, Result, TenantId};
-use skald_notifications::{Holder, Outbox, Subscription};
+use skald_notifications::{Holder, Outbox};
 
 use crate::compiled::CompiledRule;
 use crate::memory::{Reservation, TenantMemory};
@@ -81,15 +81,11 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Returns the key that decides which ruler evaluates the group. The ruler that monitors the runs of a tenant has all
-    /// subscriptions to them, including the built-in one, so that it can drop the duplicates among their notifications.
+    /// Returns the key that decides which ruler evaluates the group.
     pub(crate) fn owner_key(&self) -> String {
         let mut subscriptions = self.rules.iter().filter_map(|rule| rule.subscription.as_ref());
-        if subscriptions.any(Subscription::is_for_runs) {
-            skald_monitor::owner_key(&self.id.tenant).to_owned()
-        } else {
-            self.id.key()
-        }
+        let required = subscriptions.find_map(|subscription| subscription.owner_key(&self.id.tenant));
+        required.map_or_else(|| self.id.key(), str::to_owned)
     }
 
     /// Compiles `definition` and takes over the state and memory of the `previous` version of the group.

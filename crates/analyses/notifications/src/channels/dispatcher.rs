@@ -1,12 +1,13 @@
 //! Collects the pending notifications of all outboxes, and delivers them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use skald_model::TenantId;
 use skald_runtime::{Clock, KeyedLogThrottle};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -24,6 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_MESSAGE_BYTES: usize = 800 << 10;
 /// Each channel has at most one request in flight, and all of them together this many.
 const MAX_CONCURRENT_MESSAGES: usize = 32;
+/// How many keys of the events that were told last are also kept apart from the outboxes.
+const MAX_RECENT_KEYS: usize = 10_000;
 
 /// Has an outbox.
 pub trait Holder: Send + Sync {
@@ -72,6 +75,9 @@ pub struct Dispatcher<'a, H> {
     channels: &'a Channels,
     clock: &'a dyn Clock,
     throttle: KeyedLogThrottle,
+    /// The keys of the events that were told last, the oldest first. They outlast the outbox that had them, which may be deleted
+    /// before another subscription has read the same event.
+    recent_keys: Mutex<VecDeque<(TenantId, u64)>>,
 }
 
 /// The notifications of one outbox in a message.
@@ -92,7 +98,7 @@ struct Attempt {
 impl<'a, H: Host> Dispatcher<'a, H> {
     /// Creates a dispatcher, which is idle until [`Self::run`].
     pub fn new(host: &'a H, channels: &'a Channels, clock: &'a dyn Clock) -> Self {
-        Self { host, channels, clock, throttle: KeyedLogThrottle::default() }
+        Self { host, channels, clock, throttle: KeyedLogThrottle::default(), recent_keys: Mutex::default() }
     }
 
     /// Delivers notifications until the future is dropped. An interrupted message is sent again later.
@@ -207,7 +213,9 @@ impl<'a, H: Host> Dispatcher<'a, H> {
             Ok(notifications) => {
                 // A notification that was withdrawn can return with the same ID while this message is on its way.
                 ids = notifications.iter().map(|notification| notification.id.clone()).collect();
-                self.send(&channel, notifications).await
+                let keys = notifications.iter().flat_map(Notification::told_keys).collect();
+                let result = self.send(&channel, notifications).await;
+                result.inspect(|()| self.remember(&channel.tenant, keys))
             }
             Err(error) => Err(Failure::transient(error.message)),
         };
@@ -226,9 +234,17 @@ impl<'a, H: Host> Dispatcher<'a, H> {
         Attempt { channel, ids, result }
     }
 
+    fn remember(&self, tenant: &TenantId, keys: Vec<u64>) {
+        let mut recent = self.recent_keys.lock();
+        recent.extend(keys.into_iter().map(|key| (tenant.clone(), key)));
+        let excess = recent.len().saturating_sub(MAX_RECENT_KEYS);
+        recent.drain(..excess);
+    }
+
     /// Finishes the notifications whose channel has already been told of their event.
     fn drop_duplicates(&self, tenant: &TenantId) {
-        let mut told = BTreeSet::new();
+        let mut told: BTreeSet<_> =
+            self.recent_keys.lock().iter().filter(|(own, _)| own == tenant).map(|(_, key)| *key).collect();
         let mut waiting = Vec::new();
         for holder in self.host.holders(Some(tenant)) {
             let outbox = holder.outbox();

@@ -13,7 +13,7 @@ const MAX_TITLE_CHARS: usize = 140;
 const MAX_SUMMARY_CHARS: usize = 200;
 const MAX_LINE_CHARS: usize = 300;
 const MAX_LINES: usize = 3;
-const MAX_DESCRIPTION_LINES: usize = 14;
+const MAX_DESCRIPTION_LINES: usize = 15;
 const MAX_ITEMS: usize = 20;
 /// A message with more causes shows only the first lines of each.
 const MAX_DETAILED: usize = 3;
@@ -120,9 +120,7 @@ fn causes(message: &Message) -> Vec<Vec<&Notification>> {
     let mut by_cause = BTreeMap::<_, Vec<_>>::new();
     let time = |notification: &Notification| notification.reference.map(|reference| reference.last);
     let is_outdated = |good: &Notification| {
-        message.notifications.iter().any(|later| {
-            time(later) > time(good) && later.labels.get("run_key") == good.labels.get("run_key")
-        })
+        message.notifications.iter().any(|later| time(later) > time(good) && subject(later) == subject(good))
     };
     for notification in message.notifications.iter().filter(|each| !(each.is_good_news && is_outdated(each)))
     {
@@ -167,12 +165,17 @@ impl Item {
         let first = alike.iter().find(is_counted).unwrap_or(&alike[0]);
         let mut summary = first.summary();
         // Two subscriptions may tell of one run.
-        let run = |each: &Notification| ["run_key", "run"].map(|name| each.labels.get(name).cloned());
-        let mut named = BTreeSet::from([run(first)]);
+        let mut named = BTreeSet::from([subject(first)]);
+        let name = |other: &Notification| match other.labels.get("command_id") {
+            Some(command) if other.labels.get("run_key") == first.labels.get("run_key") => {
+                Some(format!("command {command}"))
+            }
+            _ => other.labels.get("run").cloned(),
+        };
         let others: Vec<_> = alike
             .iter()
-            .filter(|other| named.insert(run(other)))
-            .filter_map(|other| other.labels.get("run").map(String::as_str))
+            .filter(|other| named.insert(subject(other)))
+            .filter_map(|other| name(other))
             .collect();
         if !others.is_empty() {
             summary += &format!(", like {} more: {}", others.len(), others.join(", "));
@@ -219,6 +222,11 @@ impl Item {
         });
         self.lines.truncate(1);
     }
+}
+
+/// Returns the run and the command that `notification` is about.
+fn subject(notification: &Notification) -> [Option<&String>; 3] {
+    ["run_key", "run", "command_id"].map(|name| notification.labels.get(name))
 }
 
 fn nonblank_lines<'n>(

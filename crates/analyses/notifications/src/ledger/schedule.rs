@@ -3,18 +3,13 @@
 //! Runs count in the order in which they have ended, whatever the order of their events. The [ledger](super::Ledger) shows each only once.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
-use skald_model::time::TimestampExt as _;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{News, Reference};
+use super::digest::Digest;
+use crate::reference::Reference;
 
-/// The time from the first message of a cause to its first digest. It doubles with each digest.
-const FIRST_PERIOD: Duration = Duration::from_hours(1);
-const MAX_PERIOD: Duration = Duration::from_hours(24);
 /// Further causes share one digest.
 const MAX_CAUSES: usize = 16;
 
@@ -26,14 +21,6 @@ pub(super) struct Schedule {
     /// The number of runs that have failed since the last success.
     failures: u64,
     causes: BTreeMap<u64, Digest>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Digest {
-    due_at: Timestamp,
-    period: Duration,
-    /// The newest repeat, with the number of all.
-    repeats: Option<Reference>,
 }
 
 impl Schedule {
@@ -53,17 +40,10 @@ impl Schedule {
         let cause =
             if self.causes.len() < MAX_CAUSES || self.causes.contains_key(&cause) { cause } else { 0 };
         let Some(digest) = self.causes.get_mut(&cause) else {
-            let digest = Digest { due_at: run.last.plus(FIRST_PERIOD), period: FIRST_PERIOD, repeats: None };
-            self.causes.insert(cause, digest);
+            self.causes.insert(cause, Digest::new(run.last));
             return false;
         };
-
-        let earlier = digest.repeats.unwrap_or(Reference { count: 0, ..run });
-        if earlier.count == 0 {
-            digest.due_at = digest.due_at.max(run.last);
-        }
-        let newest = if run.last >= earlier.last { run } else { earlier };
-        digest.repeats = Some(Reference { count: earlier.count + 1, ..newest });
+        digest.add(run);
         true
     }
 
@@ -77,26 +57,17 @@ impl Schedule {
 
         // The message of the success counts them.
         for digest in self.causes.values_mut() {
-            digest.repeats = None;
+            digest.clear();
         }
         Some(self.failures)
     }
 
     /// Returns the digests that are due. `key` identifies the schedule.
     pub(super) fn take_digests(&mut self, key: u64, now: Timestamp) -> Vec<Reference> {
-        let mut due = Vec::new();
-        for (cause, digest) in self.causes.iter_mut().filter(|(_, digest)| digest.due_at <= now) {
-            let Some(mut repeats) = digest.repeats.take() else { continue };
-            if let News::Run { identity, is_digest, .. } = &mut repeats.news {
-                // Subscriptions agree in this, even if one of them has already read a further repeat.
-                *identity = xxh3_64(format!("{key} {cause} {}", digest.due_at).as_bytes());
-                *is_digest = true;
-            }
-            due.push(repeats);
-            digest.period = MAX_PERIOD.min(2 * digest.period);
-            digest.due_at = digest.due_at.plus(digest.period);
-        }
-        due
+        self.causes
+            .iter_mut()
+            .filter_map(|(cause, digest)| digest.take(format_args!("{key} {cause}"), now))
+            .collect()
     }
 
     pub(super) fn cause_count(&self) -> usize {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, Kind, Labels, Result, TenantId, Timestamp};
+use skald_model::{Kind, Labels, Result, TenantId, Timestamp};
 use skald_notifications::is_retryable;
 use skald_runtime::Backoff;
 use tokio::time::Instant;
