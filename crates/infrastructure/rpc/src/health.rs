@@ -48,6 +48,8 @@ pub enum Fault {
     FileInvalid,
     /// A rule file, a Kubernetes object with rules or a stored rule group cannot be loaded.
     RulesNotLoaded,
+    /// The monitor of runs is behind, or keeps failing.
+    MonitorLagging,
     /// A channel or an Alertmanager does not accept messages.
     ReceiverFailing,
     /// The last evaluation of a rule has failed.
@@ -60,6 +62,8 @@ pub enum Fault {
     PushesRejected,
     /// Pushes get 401 or 403 before their tenant is known.
     PushesUnauthorized,
+    /// Retention is enabled, but the store may be an archive.
+    RetentionSuspended,
     /// A fault that only a later release knows.
     #[serde(other)]
     Other,

@@ -99,7 +99,7 @@ pub struct Ruler {
     /// The tenants that get the built-in subscription.
     tenants_with_runs: Mutex<BTreeSet<TenantId>>,
     /// Set if a monitor of runs works beside this ruler.
-    pub(crate) monitor_lag: std::sync::OnceLock<prometheus::IntGauge>,
+    pub(crate) monitor: std::sync::OnceLock<skald_monitor::Health>,
     wake: Notify,
     /// Counts the changes through this ruler's API.
     pub(crate) edits: watch::Sender<u64>,
@@ -121,9 +121,9 @@ impl LoadedGroup {
 }
 
 impl Ruler {
-    /// Lets the API report by how many seconds the monitor of runs delays messages.
-    pub fn report_monitor_lag(&self, lag: prometheus::IntGauge) {
-        self.monitor_lag.get_or_init(|| lag);
+    /// Lets the API and the [conditions](Self::conditions) report when the monitor of runs delays messages.
+    pub fn report_monitor_health(&self, health: skald_monitor::Health) {
+        self.monitor.get_or_init(|| health);
     }
 
     /// Creates a ruler, which is idle until [`Ruler::start`]. The notifier and remote write clients run on
@@ -149,7 +149,7 @@ impl Ruler {
             limits,
             rules: AllRules { store, kubernetes, accounts },
             tenants: Mutex::default(),
-            monitor_lag: Default::default(),
+            monitor: Default::default(),
             memory,
             usage: UsageEstimates::default(),
             // A concurrency of 0 means one job per core.

@@ -223,7 +223,7 @@ impl Rules for Ruler {
         let request = self.begin_request(tenant, Access::Read).await?;
         let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Fail).await?;
         let receivers = self.context.receivers(tenant);
-        let lag = self.monitor_lag.get().map(prometheus::IntGauge::get);
+        let lag = self.monitor.get().map(|health| health.lag().as_secs() as i64);
         request.run(move |_| to_json(&notifications_response(&groups, &receivers, lag))).await
     }
 

@@ -214,8 +214,8 @@ fn without_symptoms(mut conditions: Vec<Located<'_>>) -> Vec<Located<'_>> {
 fn explains(cause: Fault, symptom: Fault, is_same_member: bool) -> bool {
     use Fault::{
         BlockDamaged, CompactionFailing, DiskFull, FlushFailing, IngestersMissing, MemberDown, MemberHanging,
-        PushesFailing, ReceiverFailing, RoleMissing, RuleFailing, RulesNotLoaded, StandingDown,
-        StoreRefusing, StoreUnavailable, WalFailing,
+        MonitorLagging, PushesFailing, ReceiverFailing, RoleMissing, RuleFailing, RulesNotLoaded,
+        StandingDown, StoreRefusing, StoreUnavailable, WalFailing,
     };
 
     match (cause, symptom) {
@@ -226,7 +226,7 @@ fn explains(cause: Fault, symptom: Fault, is_same_member: bool) -> bool {
         (StoreRefusing, StoreUnavailable)
         | (MemberHanging | MemberDown | RoleMissing | StoreRefusing | StoreUnavailable, StandingDown)
         | (StandingDown, ReceiverFailing)
-        | (StoreRefusing | StoreUnavailable | MemberHanging | MemberDown | RoleMissing | StandingDown | BlockDamaged, RuleFailing) => true,
+        | (StoreRefusing | StoreUnavailable | MemberHanging | MemberDown | RoleMissing | StandingDown | BlockDamaged, MonitorLagging | RuleFailing) => true,
         (_, PushesFailing) => cause < PushesFailing && !matches!(cause, IngestersMissing | CompactionFailing),
         _ => false,
     }

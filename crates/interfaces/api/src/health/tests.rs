@@ -8,7 +8,7 @@ use super::*;
 /// Long after the members of the tests have started, and after their last heartbeats.
 const NOW: Timestamp = 1000 * SECOND;
 
-const FAULTS: [Fault; 19] = [
+const FAULTS: [Fault; 20] = [
     Fault::DiskFull,
     Fault::WalFailing,
     Fault::StoreRefusing,
@@ -26,6 +26,7 @@ const FAULTS: [Fault; 19] = [
     Fault::PushesRejected,
     Fault::EntriesLost,
     Fault::RulesNotLoaded,
+    Fault::MonitorLagging,
     Fault::RemoteWriteFailing,
     Fault::PushesUnauthorized,
 ];
@@ -265,10 +266,26 @@ fn crashed_ingester_is_one_finding() {
     assert_eq!(faults(&observations), [Fault::MemberDown]);
 }
 
+#[test]
+fn a_tenant_learns_that_the_monitor_is_behind_but_not_why() {
+    let mut observations = cluster();
+    let failure = Condition::for_tenant(Fault::MonitorLagging, "a", "cannot read s3://bucket", 0);
+    observations[0].answer = answer(vec![failure], 0);
+    let diagnosis = diagnose(&observations, NOW);
+
+    let summary = |tenant: &str| wording::for_tenants(&diagnosis, &[tenant.to_owned()]).summary;
+    assert_eq!(summary("a"), "The monitor of runs is behind for tenant a.");
+    assert_eq!(summary("b"), "Skald is healthy, as far as this account may see.");
+    assert_eq!(
+        wording::for_operator(&diagnosis).summary,
+        "The monitor of runs is behind for tenant a: cannot read s3://bucket."
+    );
+}
+
 fn any_answer() -> impl Strategy<Value = Answer> {
     let condition = (prop::sample::select(&FAULTS[..]), prop::bool::ANY).prop_map(|(fault, is_own)| {
         let tenant = if is_own { "own" } else { "secret-tenant" };
-        if matches!(fault, Fault::RulesNotLoaded | Fault::RemoteWriteFailing) {
+        if matches!(fault, Fault::RulesNotLoaded | Fault::MonitorLagging | Fault::RemoteWriteFailing) {
             Condition::for_tenant(fault, tenant, "secret-path", 0)
         } else if fault >= Fault::FlushFailing
             && !matches!(fault, Fault::StandingDown | Fault::EntriesLost | Fault::PushesUnauthorized)

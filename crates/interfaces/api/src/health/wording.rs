@@ -81,7 +81,9 @@ fn disclosure(problem: &Problem) -> Disclosure {
         Fault::RulesNotLoaded if problem.tenant.is_some() => Disclosure::Headline(
             "Check the rules with `skald rules check`, or ask the operators, who see the error.",
         ),
-        Fault::RemoteWriteFailing => Disclosure::Headline("Tell the operators, who see the error."),
+        Fault::MonitorLagging | Fault::RemoteWriteFailing => {
+            Disclosure::Headline("Tell the operators, who see the error.")
+        }
         Fault::PushesUnauthorized => Disclosure::Headline(
             "If your logs are missing, check the credentials of your agents. The pushes may be those of somebody else.",
         ),
@@ -227,6 +229,15 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             "Those rules are not evaluated, unless an earlier version of them was loaded.",
             "Mend what the error names. `skald rules check` tests a file. The rules are loaded again by themselves.",
         ),
+        Fault::MonitorLagging => new(
+            if tenant.is_empty() {
+                "The monitor of runs is behind".to_owned()
+            } else {
+                format!("The monitor of runs is behind for tenant {tenant}")
+            },
+            "Events of runs are written late, and so are the messages about failed runs.",
+            "Mend what the error names. Without one, wait for the burst of runs to pass, or add queriers and rulers. The monitor catches up by itself.",
+        ),
         Fault::RemoteWriteFailing => new(
             format!("Remote write of the recording rules of tenant {tenant} fails"),
             "Recorded series have gaps, or are late.",
@@ -251,6 +262,11 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             format!("Lines of tenant {tenant} are rejected"),
             "The rejected lines are not stored.",
             "Correct the sender, or change the setting.",
+        ),
+        Fault::RetentionSuspended => new(
+            "Retention is suspended, because the store may be an archive".to_owned(),
+            "No entries expire, so the store keeps growing.",
+            "Write the word `live` or `archive` into the store's `_skald/purpose`, and restart the servers.",
         ),
         Fault::PushesUnauthorized => new(
             "Pushes are refused as unauthorized (401 or 403)".to_owned(),

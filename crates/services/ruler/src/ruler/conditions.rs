@@ -1,12 +1,14 @@
-//! Finds the receivers that do not get their messages, and the rules that fail or do not load.
+//! Finds the receivers that do not get their messages, the rules that fail or do not load, and a monitor of runs that is behind.
 //! It reads only memory, so it works without the object store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skald_config::units::format_duration;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TenantId, Timestamp};
+use skald_monitor::Failure;
 use skald_notifications::{Notification, Status};
 use skald_rpc::health::{Condition, Fault};
 
@@ -14,6 +16,9 @@ use super::Ruler;
 
 /// A refused message is not sent again, so a repair shows only with the next one. Without that, it counts for this long.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(15);
+/// The monitor of runs may be behind, and may fail, for this long. Both happen briefly whenever a member restarts.
+const MAX_MONITOR_LAG: Duration = Duration::from_mins(2);
+const MAX_MONITOR_FAILURE: Duration = Duration::from_mins(1);
 
 /// Why the last sync of each tenant has left rules out. The key `None` is for the listing of the tenants.
 #[derive(Default)]
@@ -45,7 +50,7 @@ impl LoadErrors {
 
 impl Ruler {
     /// Returns a condition for each channel, Alertmanager and remote write endpoint whose last request has failed, for each
-    /// group with a failing rule, and for each tenant with rules that do not load.
+    /// group with a failing rule, for each tenant with rules that do not load, and for a monitor of runs that is behind or failing.
     pub fn conditions(&self) -> Vec<Condition> {
         let now = self.context.clock.now();
         let mut latest = BTreeMap::new();
@@ -72,6 +77,9 @@ impl Ruler {
         conditions.extend(self.context.writer.conditions());
         conditions.extend(self.load_errors.0.lock().values().cloned());
         conditions.extend(self.rules.kubernetes.iter().flat_map(|kubernetes| kubernetes.conditions(now)));
+        if let Some(health) = self.monitor.get() {
+            conditions.extend(monitor_conditions(health.lag(), health.failure(), now));
+        }
 
         for group in self.own_groups(None, |state| state.rules.iter().any(|rule| !rule.error.is_empty())) {
             // The error may quote the rule, which not every account of the tenant may read.
@@ -82,10 +90,59 @@ impl Ruler {
     }
 }
 
+/// Only one tenant sees its failure, so the lag, which may be that of any, has a condition of its own.
+fn monitor_conditions(lag: Duration, failure: Option<Failure>, now: Timestamp) -> Vec<Condition> {
+    let mut conditions = Vec::new();
+    if let Some(Failure { tenant, action, error, since }) = failure
+        && since > MAX_MONITOR_FAILURE
+    {
+        conditions.push(Condition {
+            tenant: tenant.map(|tenant| tenant.to_string()),
+            since: Some(now.minus(since)),
+            ..Condition::new(Fault::MonitorLagging, format!("it fails to {action}: {}", error.message))
+        });
+    }
+
+    if lag > MAX_MONITOR_LAG {
+        let detail = format!("its lag is {}", format_duration(Duration::from_secs(lag.as_secs())));
+        conditions.push(Condition::new(Fault::MonitorLagging, detail));
+    }
+    conditions
+}
+
 /// Returns when `notification` last told anything about its channel. One that is being retried does so now.
 fn last_attempt(notification: &Notification, now: Timestamp) -> Option<Timestamp> {
     match notification.finished_at {
         Some(finished_at) => (now.since(finished_at) < REFUSAL_COUNTS_FOR).then_some(finished_at),
         None => (!notification.error.is_empty()).then_some(now),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::Error;
+    use skald_model::time::SECOND;
+
+    use super::*;
+
+    #[test]
+    fn reports_a_monitor_only_when_it_stays_behind_or_keeps_failing() {
+        let conditions = |lag, failing| {
+            let failure = Failure {
+                tenant: Some(TenantId::new("a").unwrap()),
+                action: "find runs",
+                error: Error::unavailable("no querier"),
+                since: Duration::from_secs(failing),
+            };
+            monitor_conditions(Duration::from_secs(lag), Some(failure), 100 * SECOND)
+        };
+
+        assert_eq!(conditions(120, 60), []);
+        assert_eq!(conditions(180, 60), [Condition::new(Fault::MonitorLagging, "its lag is 3m")]);
+        let detail = "it fails to find runs: no querier";
+        assert_eq!(
+            conditions(0, 61),
+            [Condition::for_tenant(Fault::MonitorLagging, "a", detail, 39 * SECOND)]
+        );
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn create(
         name: skald_runtime::sanitize_file_name(name),
         clock: context.clock.clone(),
         limits: context.limits.clone(),
-        ownership: Ownership::new(context.topology.clone(), Role::Ruler, name.to_owned()),
+        ownership: ownership(context),
         query_client: Arc::new(FrontendQueryClient::new(context.topology.clone())),
         rules: open_rule_store(storage, only_tenant, context).await?,
         kubernetes: open_kubernetes_rules(&config.kubernetes, no_auth_tenant, accounts.is_some(), context)?,
@@ -98,6 +98,11 @@ pub(super) async fn create(
     Ok(ruler)
 }
 
+/// The ruler and the monitor must agree on who owns a key, or a tenant's runs and their notifications would be on different members.
+fn ownership(context: &NodeContext) -> Ownership {
+    Ownership::new(context.topology.clone(), Role::Ruler, context.member_name().to_owned())
+}
+
 fn start_monitor(
     interval: Duration,
     section: &DistributorSection,
@@ -113,7 +118,7 @@ fn start_monitor(
         clock: context.clock.clone(),
         limits: context.limits.clone(),
         topology: context.topology.clone(),
-        ownership: Ownership::new(context.topology.clone(), Role::Ruler, context.member_name().to_owned()),
+        ownership: ownership(context),
         catalog: context.catalog.clone(),
         deletes: context.deletes.clone(),
         distributor: Arc::new(distributor),
@@ -121,7 +126,7 @@ fn start_monitor(
         on_runs: Box::new(move |tenant| listener.notice_runs(tenant)),
     };
     let monitor = Monitor::new(interval, dependencies, &context.registry)?;
-    ruler.report_monitor_lag(monitor.lag());
+    ruler.report_monitor_health(monitor.health());
     monitor.start(&context.tasks);
     Ok(())
 }
