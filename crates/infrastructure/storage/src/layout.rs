@@ -43,6 +43,8 @@ pub enum Backup {
     AsSearches,
     /// Only the lost periods, which are added to those of the target.
     AsLostPeriods,
+    /// As it is. A restore copies it only into a store without tables.
+    AsPurpose,
     /// It is derived, or describes running processes.
     Omitted,
 }
@@ -125,7 +127,7 @@ contents! {
     /// The time at which retention is evaluated.
     TrustedTime: "_skald/clock.json", Store, NamesOnly, Omitted;
     /// Whether the store is live or an archive.
-    Purpose: "_skald/purpose", Store, NamesOnly, Omitted;
+    Purpose: "_skald/purpose", Store, NamesOnly, AsPurpose;
     /// Marks a store as a backup.
     BackupManifest: "_skald/backup.json", Store, NamesOnly, Omitted;
     /// Short-lived tests of conditional writes.

@@ -69,8 +69,23 @@ impl Purpose {
     /// # Errors
     /// Fails if the store is unavailable.
     pub async fn record_archive(catalog: &Catalog) -> Result<()> {
-        if Self::recorded(catalog).await? != Some(Self::Archive) {
-            let written = catalog.store().put(&Path::from(PATH), Self::Archive.word().into()).await;
+        Self::Archive.record(catalog).await
+    }
+
+    /// Gives `target`, which holds only copies of the tables of `source`, the recorded purpose of that store.
+    ///
+    /// # Errors
+    /// Fails if a store is unavailable.
+    pub async fn copy(source: &Catalog, target: &Catalog) -> Result<()> {
+        match Self::recorded(source).await? {
+            Some(purpose) => purpose.record(target).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn record(self, catalog: &Catalog) -> Result<()> {
+        if Self::recorded(catalog).await? != Some(self) {
+            let written = catalog.store().put(&Path::from(PATH), self.word().into()).await;
             written.map_err(|error| Error::unavailable(format!("failed to write {PATH}: {error}")))?;
         }
         Ok(())

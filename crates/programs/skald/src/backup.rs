@@ -21,6 +21,7 @@ use skald_query_frontend::SearchStore;
 use skald_removal::DeleteList;
 use skald_server_config::{Config, Storage};
 use skald_storage::layout;
+use skald_storage::purpose::Purpose;
 use skald_storage::registry::Registry;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
@@ -62,6 +63,7 @@ pub(crate) async fn update(
             layout::Backup::AsRules => backup.copy_rules(rules.take()).await?,
             layout::Backup::AsSearches => backup.copy_searches(source).await?,
             layout::Backup::AsLostPeriods => copy_lost_periods(source, &backup.target).await?,
+            layout::Backup::AsPurpose => Purpose::copy(source, &backup.target).await?,
         }
     }
     backup.finish().await

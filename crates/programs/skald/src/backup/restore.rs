@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use skald_model::TenantId;
 use skald_server_config::{Config, Storage};
 use skald_storage::layout;
+use skald_storage::purpose::Purpose;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
@@ -46,7 +47,11 @@ pub(crate) async fn copy_store(
 
     let location = config.common.storage.location();
     let target = stores::open(config, &config.common.storage, Access::Write).await?;
+    let is_empty = target.tenants().await?.is_empty();
     begin_restore(&target, &source.tenants, &location).await?;
+    if is_empty {
+        Purpose::copy(&source.catalog, &target).await?;
+    }
     let failures = source.copy_to(config, &target).await?;
     Manifest::delete(&target).await?;
 
@@ -170,7 +175,7 @@ impl<'a> Source<'a> {
         let mut failures = 0;
         for content in layout::Content::ALL {
             failures += match content.backup() {
-                layout::Backup::WithTable | layout::Backup::Omitted => 0,
+                layout::Backup::WithTable | layout::Backup::AsPurpose | layout::Backup::Omitted => 0,
                 layout::Backup::AsRules => self.copy_rules(config, target).await?,
                 layout::Backup::AsSearches => restore_searches(&self.catalog, target, self.selected).await?,
                 layout::Backup::AsLostPeriods => {

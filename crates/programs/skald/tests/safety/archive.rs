@@ -38,6 +38,21 @@ fn server_with_retention_keeps_an_archive() {
 }
 
 #[test]
+fn backup_and_restore_keep_the_purpose() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
+    let server = start_compacting(&data, &[]);
+    server.push_aged("old", 4, &["imported"]).flush();
+    server.terminate();
+
+    assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
+    assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
+    for store in [backup, restored.join("tables")] {
+        assert_eq!(fs::read_to_string(store.join(skald_storage::purpose::PATH)).unwrap(), "live\n");
+    }
+}
+
+#[test]
 fn retention_plan_removes_nothing_from_an_archive() {
     let data = tempfile::tempdir().unwrap();
     write_archive(data.path());
