@@ -2,6 +2,7 @@
 //! even when members crash, restart or leave.
 
 mod front_door;
+mod incidents;
 mod status;
 mod traces;
 

@@ -38,6 +38,16 @@ impl Webhook {
         Value::from(self.messages.lock().clone()).to_string()
     }
 
+    /// Returns the alerts of all messages so far.
+    pub(crate) fn alerts(&self) -> Vec<Value> {
+        self.messages
+            .lock()
+            .iter()
+            .flat_map(|message| message["alerts"].as_array().unwrap())
+            .cloned()
+            .collect()
+    }
+
     /// Waits for a message, in any format, that contains `text`.
     pub(crate) fn wait_for_text(&self, text: &str) {
         let find =
@@ -47,11 +57,7 @@ impl Webhook {
 
     /// Returns the first alert of the rule `name`, once it has arrived.
     pub(crate) fn wait_for_alert(&self, name: &str) -> Value {
-        let find = || {
-            let messages = self.messages.lock();
-            let mut alerts = messages.iter().flat_map(|message| message["alerts"].as_array().unwrap());
-            alerts.find(|alert| alert["name"] == name).cloned()
-        };
+        let find = || self.alerts().into_iter().find(|alert| alert["name"] == name);
         poll_for(find, || format!("an alert {name} among {:?}", self.messages.lock()))
     }
 }
