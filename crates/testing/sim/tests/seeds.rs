@@ -60,8 +60,8 @@ fn same_seed_reproduces_trace() {
 
 #[test]
 fn runs_are_told_rightly() {
-    // Seed 180 has an outage of 30 hours, after which the monitor starts before an agent has reconnected.
-    for seed in (0..SEEDS_PER_TEST).chain([180]) {
+    // Seed 23 has an outage of 30 hours, after which the monitor starts before an agent has reconnected.
+    for seed in (0..SEEDS_PER_TEST).chain([23]) {
         let outcome = skald_sim::runs::run(seed, false);
         assert!(outcome.violations.is_empty(), "seed {seed} violates {:#?}", outcome.violations);
         assert!(outcome.acknowledged > 0);

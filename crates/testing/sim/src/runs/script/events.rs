@@ -125,11 +125,12 @@ impl<'a> Chronicle<'a> {
 
         let follow_ups = record.events.iter().filter(|event| event.follow_up).count();
         let is_written_once = !self.conditions.may_repeat && self.conditions.deleted_at.is_none();
-        let openings =
-            record.events.iter().filter(|event| event.kind == first.kind && !event.follow_up).count();
+        // The further launches of a crash loop may each have an event.
+        let is_opening = |event: &&&Event| event.kind == first.kind && event.command_id == first.command_id;
+        let openings = record.events.iter().filter(is_opening).count();
         if is_written_once && follow_ups > 1 {
             Some("has several follow-ups")
-        } else if is_written_once && first.kind != "revised" && openings > 1 && self.is_orderly() {
+        } else if is_written_once && openings > 1 && self.is_orderly() {
             Some("is written twice")
         } else {
             None
