@@ -3,6 +3,7 @@
 import hashlib
 import json
 import random
+import time
 from pathlib import Path
 
 import nbclient
@@ -71,6 +72,26 @@ def test_reports_escape_log_text(server):
         client.runs(limit=1)
     assert sum(client.runs_by("category")["runs"].to_pylist()) == 2
     assert client.runs_by("node").select(["node", "unmetered", "is_suspect"]).to_pylist() == [{"node": "", "unmetered": 2, "is_suspect": False}]
+
+
+def test_executions_have_their_own_causes(server):
+    start = int(time.time()) - 90
+    for command, line, state in ("a", "KeyError: <b>", "failed"), ("b", "done", "succeeded"), ("c", "ValueError: shape", "failed"):
+        report = {"id": "sweep", "name": "fit", "part": command, "command_id": command, "state": state, "start_second": start}
+        server.push([line], job_id="sweep", command_id=command)
+        server.push([json.dumps(report)], job_id="sweep", command_id=command, stream="run_state")
+    client = skald.Client()
+
+    [run] = client.runs().to_pylist()
+    assert run["total_executions"] == 3
+    assert {each["command_id"]: each["cause"] for each in run["executions"]} == {"a": "KeyError: <b>", "b": "", "c": "ValueError: shape"}
+    assert {each["first"].timestamp() for each in run["executions"]} == {start}
+
+    diagnosis = client.diagnose("sweep")
+    assert "fit b: succeeded" in repr(diagnosis) and "fit c: failed: ValueError: shape" in repr(diagnosis)
+    assert "ValueError: shape" in diagnosis._repr_html_() and "KeyError: <b>" not in diagnosis._repr_html_()
+    lines = {each["command_id"]: client.query(each["query"])["line"].to_pylist() for each in diagnosis.executions}
+    assert lines["c"] == ["ValueError: shape"]
 
 
 def test_errors_and_accounts(server, tmp_path, monkeypatch):

@@ -41,6 +41,8 @@ class Diagnosis:
         self.links: dict[str, str] = response.get("links", {})
         #: The tasks of a DAG run, each with its `name`, `cause`, `query` and `tries`.
         self.tasks: list[dict[str, Any]] = response.get("tasks", [])
+        #: If it has several executions, each with its own `status`, `cause`, `exit_code` and `query`. Oldest first, and at most 1,000.
+        self.executions: list[dict[str, Any]] = response.get("executions", [])
         self.category: str | None = response["category"]
         self.cause: str = response["cause"]
         #: How sure the cause is: `high`, `medium` or `low`.
@@ -57,7 +59,7 @@ class Diagnosis:
         self.findings = [Finding(row["kind"], row["worker"], row["message"], row["text"], row["recovered"]) for row in response["findings"]]
 
     def __repr__(self) -> str:
-        return _printable("\n".join([self._title(), *map(str, self.findings), *self._next_step()]))
+        return _printable("\n".join([self._title(), *map(str, self.findings), *self._next_step(), *self._execution_lines()]))
 
     def _repr_html_(self) -> str:
         parts = [f"<p><b>{escape(self._title())}</b></p>", *(f"<p>{escape(line)}</p>" for line in self._next_step())]
@@ -69,10 +71,23 @@ class Diagnosis:
         workers = [[worker[name] for name in names] for worker in self.response["workers"]]
         if len(workers) > 1:
             parts.append(_html_table(names, workers))
+        if self.executions:
+            parts.append(f"<p>{self._execution_count()}</p>")
+            parts.append(_html_table(["execution", "status", "exit code", "cause"], [_execution_row(each) for each in self.executions]))
         if self.tasks:
             tasks = [[task["name"], ", ".join(each["status"] for each in task["tries"]), task["cause"]] for task in self.tasks]
             parts.append(_html_table(["task", "tries", "cause"], tasks))
         return CONTAINER.format("".join(parts))
+
+    def _execution_lines(self) -> list[str]:
+        if not self.executions:
+            return []
+        rows = map(_execution_row, self.executions)
+        return [self._execution_count(), *(f"  {name}: {status}" + (f": {cause}" if cause else "") for name, status, _, cause in rows)]
+
+    def _execution_count(self) -> str:
+        shown, total = len(self.executions), self.response["total_executions"]
+        return f"{total:,} executions:" if shown == total else f"{shown:,} of {total:,} executions:"
 
     def _next_step(self) -> list[str]:
         lines = [f"Verdict: {self.verdict.replace('_', ' ')}. {self.advice} {self.response['link']}".strip()] if self.verdict else []
@@ -118,6 +133,13 @@ class Comparison:
             if row["change"] != "changed":
                 rows.append((row["change"], row["lines"], row["baseline_lines"], text))
         return rows
+
+
+def _execution_row(execution: dict[str, Any]) -> Sequence[object]:
+    identity = execution["command_id"] or f"job {execution['job']}"
+    attempt = f", attempt {execution['attempt'] + 1}" if execution["attempt"] else ""
+    status = execution["status"] + (", retried" if execution["is_retried"] else "")
+    return f"{execution['name']} {identity}{attempt}".lstrip(), status, execution["exit_code"], execution["cause"]
 
 
 def _html_table(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:

@@ -23,6 +23,12 @@ RUN_SCHEMA = pa.schema({
         "name": pa.string(), "id": pa.string(), "state": pa.string(), "reason": pa.string(), "message": pa.string(), "exit_code": pa.int64(),
         "needs_action": pa.bool_(), "schedule": pa.string(),
     }),
+    "command_id": pa.string(), "total_executions": pa.int64(),
+    "executions": pa.list_(pa.struct({
+        "id": pa.string(), "name": pa.string(), "job": pa.string(), "command_id": pa.string(), "attempt": pa.int64(), "status": pa.string(),
+        "category": pa.string(), "cause": pa.string(), "exit_code": pa.int64(), "is_retried": pa.bool_(), "first": TIMESTAMP, "last": TIMESTAMP,
+        "query": pa.string(),
+    })),
 })
 GROUP_SCHEMA = pa.schema({
     "name": pa.string(), "runs": pa.int64(), "failed": pa.int64(), "hung": pa.int64(), "unmetered": pa.int64(), "gpu_hours": pa.float64(),
@@ -37,8 +43,16 @@ CURVE_SCHEMA = pa.schema({
 
 def from_records(records: Sequence[Mapping[str, Any]], schema: pa.Schema) -> pa.Table:
     """Converts JSON objects, whose times are RFC 3339."""
-    as_json = pa.schema(field.with_type(pa.string()) if field.type == TIMESTAMP else field for field in schema)
+    as_json = pa.schema(field.with_type(_json_type(field.type)) for field in schema)
     return pa.Table.from_pylist(records, as_json).cast(schema)
+
+
+def _json_type(kind: pa.DataType) -> pa.DataType:
+    if pa.types.is_list(kind):
+        return pa.list_(_json_type(kind.value_type))
+    if pa.types.is_struct(kind):
+        return pa.struct([field.with_type(_json_type(field.type)) for field in kind])
+    return pa.string() if kind == TIMESTAMP else kind
 
 
 def from_matrix(matrix: Sequence[Mapping[str, Any]]) -> pa.Table:
