@@ -1052,7 +1052,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (dag, task) (count_over_time({__event__=\"run\"} | json event, status, kind=\"by\", dag=\"platform.schedule\", task | kind=\"dag_run\" | event=\"ended\" | status=\"failed\" [$__auto]))",
+              "expr": "sum by (dag, task) (count_over_time({__event__=\"run\"} != `\"aside\":true` | json event, status, kind=\"by\", dag=\"platform.schedule\", task | kind=\"dag_run\" | event=\"ended\" | status=\"failed\" [$__auto]))",
               "legendFormat": "{{dag}} {{task}}"
             }
           ],
@@ -1067,6 +1067,7 @@ data:
         {
           "type": "timeseries",
           "title": "Failed MLflow runs",
+          "description": "Each failed execution counts, because the trials of one job have their own runs in MLflow.",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -1500,7 +1501,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, gpu_hours | owner=~`$owner` | unwrap gpu_hours [$__range]) by (run))",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} != `\"aside\":true` | json run, owner, gpu_hours | owner=~`$owner` | unwrap gpu_hours [$__range]) by (run))",
               "queryType": "instant"
             }
           ],
@@ -1543,7 +1544,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run))",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} != `\"aside\":true` | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run))",
               "queryType": "instant"
             }
           ],
@@ -1586,7 +1587,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, hung_gpu_hours | owner=~`$owner` | unwrap hung_gpu_hours [$__range]) by (run))",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} != `\"aside\":true` | json run, owner, hung_gpu_hours | owner=~`$owner` | unwrap hung_gpu_hours [$__range]) by (run))",
               "queryType": "instant"
             }
           ],
@@ -1675,7 +1676,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "topk(15, sum by (owner) (last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run, owner)) > 0)",
+              "expr": "topk(15, sum by (owner) (last_over_time({__event__=~\"run|run_status\"} != `\"aside\":true` | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run, owner)) > 0)",
               "queryType": "instant",
               "legendFormat": "{{owner}}"
             }
@@ -1720,7 +1721,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (category) (last_over_time({__event__=\"run\"} | json run, owner, category, lost_gpu_hours | owner=~`$owner` | category!=\"\" | unwrap lost_gpu_hours [$__range]) by (run, category))",
+              "expr": "sum by (category) (last_over_time({__event__=\"run\"} != `\"aside\":true` | json run, owner, category, lost_gpu_hours | owner=~`$owner` | category!=\"\" | unwrap lost_gpu_hours [$__range]) by (run, category))",
               "queryType": "instant",
               "legendFormat": "{{category}}"
             }
@@ -1845,7 +1846,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status) (count_over_time({__event__=\"run\"} | json event, owner, status | owner=~`$owner` | event=~\"ended|stalled\" [$__auto]))",
+              "expr": "sum by (status) (count_over_time({__event__=\"run\"} != `\"aside\":true` | json event, owner, status | owner=~`$owner` | event=~\"ended|stalled\" [$__auto]))",
               "queryType": "range",
               "legendFormat": "{{status}}"
             }
