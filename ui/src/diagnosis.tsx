@@ -5,6 +5,7 @@ import { formatCount } from './histogram'
 import { StackTrace } from './stacktrace'
 import { navigate, utc } from './state'
 import { type TimeSpan, formatDuration, formatTimeInput, needsDate } from './time'
+import type { View } from './view'
 
 export interface Run {
   id: string
@@ -15,6 +16,10 @@ export interface Run {
   platform?: Platform
   /** The task in which the cause occurred. */
   task?: string
+  /** Absent if it has only one execution. */
+  total_executions?: number
+  /** Oldest first. If they are many, only those with a problem and the newest. */
+  executions?: Execution[]
   /** Its IDs and names in other tools. */
   aliases?: string[]
   /** Its pages in other tools, by their names. */
@@ -48,6 +53,23 @@ export interface Run {
   ranks: number
   query: string
   context_query: string
+}
+
+export interface Execution {
+  id: string
+  name: string
+  job: string
+  /** Empty for an attempt of a platform's job. */
+  command_id: string
+  attempt: number
+  status: string
+  cause: string
+  category: string | null
+  exit_code: number | null
+  is_retried: boolean
+  first: string
+  last: string
+  query: string
 }
 
 export interface Platform {
@@ -135,16 +157,17 @@ export function rangeOfRuns(runs: Run[]) {
 
 export const runKey = ({ by, id }: Run) => `${by}=${id}`
 
-/** Shows the lines in the order in which the run wrote them, and scrolls to the one at `time`. */
-export const showRunLines = (run: Run, query: string, time?: string) =>
-  navigate({
-    tab: 'lines',
-    query,
-    range: runRange(run),
-    order: 'oldest',
-    marks: 'off',
-    at: time ? String(toNanos(time)) : '',
-  })
+/** Returns the view of the lines in the order in which the run wrote them, scrolled to the one at `time`. */
+export const linesView = (run: Run, query: string, time?: string): Partial<View> => ({
+  tab: 'lines',
+  query,
+  range: runRange(run),
+  order: 'oldest',
+  marks: 'off',
+  at: time ? String(toNanos(time)) : '',
+})
+
+export const showRunLines = (run: Run, query: string, time?: string) => navigate(linesView(run, query, time))
 
 export function compare(run: Run, query: string, baseline: string, baselineRun = run) {
   const { from: baselineFrom, to: baselineTo } = runRange(baselineRun)

@@ -1,4 +1,4 @@
-/** The page of one run: its diagnosis, tasks, timeline, curves, ranks and nodes. */
+/** The page of one run: its diagnosis, executions, tasks, timeline, curves, ranks and nodes. */
 
 import { queryLogs } from './api'
 import { Curves } from './curves'
@@ -13,13 +13,15 @@ import {
   showRunLines,
   toNanos,
 } from './diagnosis'
+import { Executions } from './executions'
 import { pageView } from './header'
 import { formatCount } from './histogram'
 import { ViewLink, WebLink } from './link'
 import { useLoad } from './load'
 import { LogText } from './logtext'
+import { Outcome } from './outcome'
 import { Failure, Pending, Warnings, useReport } from './report'
-import { Outcome, type RunList } from './runs'
+import type { RunList } from './runs'
 import { RECENT } from './runlink'
 import { findBaseline } from './runtable'
 import { view } from './state'
@@ -69,6 +71,7 @@ export function RunPage() {
           <Failure name="This run" error={error} isStale />
           <Warnings warnings={report.warnings} />
           <Findings report={report} span={span} />
+          <Executions run={report} span={span} />
           {report.tasks.length > 0 && (
             <section>
               <h2>Tasks</h2>

@@ -4,7 +4,7 @@ import type { ComponentChildren } from 'preact'
 import { type Run, formatHours } from './diagnosis'
 import { formatCount } from './histogram'
 import { formatShare } from './report'
-import { Outcome } from './runs'
+import { Outcome } from './outcome'
 import { PROBLEMS, categoryName, groupNames, groupRuns } from './runtable'
 
 export interface Group {

@@ -7,7 +7,7 @@ import { Icon } from './icons'
 import { ViewLink } from './link'
 import { useLoad } from './load'
 import { Failure } from './report'
-import { Outcome } from './runs'
+import { Outcome } from './outcome'
 import { resolveRange } from './time'
 import { translate } from './translation'
 

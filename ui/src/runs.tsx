@@ -17,10 +17,12 @@ import {
   showRunLines,
   toNanos,
 } from './diagnosis'
+import { countExecutions } from './executions'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { useLoad } from './load'
+import { Outcome } from './outcome'
 import { Failure, Pending, Warnings, useReport } from './report'
 import { type Group, LostHours, type Summary, groupAsSummary, groupByCause } from './rungroups'
 import { RECENT } from './runlink'
@@ -385,17 +387,6 @@ function Header({ column, direction }: { column: Column; direction: number }) {
   )
 }
 
-export const Outcome = ({ run, text }: { run: Run; text: string }) => (
-  <span title={text}>
-    <b
-      class={`run-status is-${run.status}${run.status === 'waiting' && run.platform?.needs_action ? ' needs-action' : ''}`}
-    >
-      {run.status}
-    </b>{' '}
-    {run.category && <span class="run-category">{categoryName(run.category)}</span>} {text}
-  </span>
-)
-
 function RunRow({ run, details }: { run: Run; details: Column[] }) {
   const key = runKey(run)
   const { charted, range } = view.value
@@ -426,6 +417,7 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
         <div>
           <Outcome run={run} text={causeOrReason(run)} />
         </div>
+        {!!run.total_executions && <p class="muted">{countExecutions(run)}</p>}
       </td>
       {details.map((column) => (
         <td class={column.class}>{column.value(run) == null ? '–' : (column.cell ?? column.value)(run)}</td>

@@ -42,7 +42,7 @@ export function groupNames(run: Run): Record<string, string[]> {
   return { node: nodes.length ? nodes : [''], owner: [run.owner], category: [hasHung ? 'hang' : ending] }
 }
 
-/** Returns true if each word of `search` is in the run's name, aliases, outcome, owner, service or path, or is a group or setting as `name=value`. */
+/** Returns true if each word of `search` is in the run's name, aliases, outcome, causes, owner, service or path, or is a group or setting as `name=value`. */
 export function matchesSearch(run: Run, search: string): boolean {
   const words = search.toLowerCase().split(/\s+/).filter(Boolean)
   if (!words.length) return true
@@ -52,6 +52,7 @@ export function matchesSearch(run: Run, search: string): boolean {
     run.status,
     categoryName(run.category ?? ''),
     run.cause,
+    ...(run.executions ?? []).map(({ cause }) => cause),
     run.owner,
     run.job_name,
     run.platform?.reason,

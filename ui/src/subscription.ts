@@ -87,6 +87,7 @@ const RUN_FIELDS = {
   e_status: 'status',
   e_category: 'category',
   e_cause: 'cause',
+  e_follow_up: 'follow_up',
 }
 const SEARCHED_FIELDS = ['e_run', 'e_id', 'e_job', 'e_service', 'e_owner', 'e_status', 'e_category', 'e_cause']
 
@@ -103,14 +104,19 @@ function runFilter(word: string): string {
 }
 
 /** Returns the log query for the events of the runs that `subscription` is about. Throws if it is incomplete. */
-export function runEventsQuery({ search, selector, statuses }: Subscription): string {
+export function runEventsQuery(subscription: Subscription): string {
+  const { search, selector, statuses } = subscription
   if (!statuses) throw new Error('Choose at least one outcome.')
   const changes = statuses
     .split(',')
     .map((status) => `(e_status="${status}" and e_event=~"${RUN_EVENTS[status as keyof typeof RUN_EVENTS]}")`)
+  // Each failed execution gets its messages, but a count of runs must not count a run again for them.
+  const isCount = !isPerOccurrence(subscription)
+  if (!isCount && statuses.includes('failed')) changes.push('(e_status="failed" and e_follow_up="true")')
   const matchers = selector.trim().slice(1, -1).trim()
   return [
     `{__event__="run"${matchers && `, ${matchers}`}}`,
+    ...(isCount ? ['!= `"aside":true`'] : []),
     `| json ${Object.entries(RUN_FIELDS)
       .map(([label, field]) => `${label}="${field}"`)
       .join(', ')}`,

@@ -2,6 +2,7 @@
 
 import { queryLogs } from './api'
 import { type Finding, type Report, STATES, formatMoment, showRunLines } from './diagnosis'
+import { executionName } from './executions'
 import { useLoad } from './load'
 import { quote } from './logql'
 import { Failure } from './report'
@@ -18,6 +19,20 @@ const EVENTS: Record<string, string> = {
   resumed: 'Resumed',
 }
 
+interface RunEvent {
+  event: string
+  status: string
+  cause: string
+  execution?: string
+  command_id?: string
+  /** It is about one execution, and does not give the state of the run. */
+  aside?: boolean
+  incident?: string
+  follow_up?: boolean
+  /** The status of the incidents that it resolves. */
+  corrects?: string
+}
+
 interface Moment {
   time: string
   text: string
@@ -26,21 +41,39 @@ interface Moment {
 
 const isFault = ({ kind, recovered }: Finding) => kind !== 'follow_up' && !recovered
 
-async function loadEvents({ id, by }: Report, span: TimeSpan, abort: AbortSignal): Promise<Moment[]> {
-  const query = `{__event__="run"} | json id, by_key="by", event | id=${quote(id)} | by_key=${quote(by)}`
+async function loadEvents({ id, by }: Report, span: TimeSpan, abort: AbortSignal) {
+  const notable = `"event":"(${Object.keys(EVENTS).join('|')})"|"incident":|"corrects":`
+  const ofRun = `json e_id="id", e_by="by" | e_id=${quote(id)} | e_by=${quote(by)}`
+  const query = `{__event__="run"} |~ ${quote(notable)} | ${ofRun}`
   const entries = await queryLogs({ query, ...span, limit: MAX_MOMENTS, direction: 'backward' }, abort)
-  return entries
-    .filter(({ fields }) => Object.hasOwn(EVENTS, fields.event))
-    .map(({ ts, fields }) => ({
-      time: new Date(Number(ts.slice(0, -6))).toISOString(),
-      text: EVENTS[fields.event],
-    }))
+  return entries.toReversed().map(({ ts, line }) => ({
+    ...(JSON.parse(line) as RunEvent),
+    time: new Date(Number(ts.slice(0, -6))).toISOString(),
+  }))
+}
+
+/** Returns what `event` adds to the findings, if anything. `earlier` are the events before it. */
+function describeEvent(event: RunEvent, earlier: RunEvent[], report: Report): string | undefined {
+  const { status, cause, incident, corrects } = event
+  const execution = report.executions?.find(({ id }) => id === event.execution)
+  const name = execution ? executionName(execution) : event.command_id || 'an execution'
+  const subject = event.aside || execution ? name : 'it'
+
+  if (event.follow_up) return `Skald reported the cause${subject === 'it' ? '' : ` for ${name}`}: ${cause}`
+  // The findings explain only the execution that decides the status.
+  const isNew = incident && !earlier.some((other) => other.incident === incident)
+  if (isNew && subject !== 'it') return `Skald reported ${name} as ${status}${cause && `: ${cause}`}`
+  if (corrects) {
+    const verb = status === 'succeeded' || status === 'stopped' ? 'has' : 'is'
+    return `No longer ${corrects}: ${event.aside ? name : 'the run'} ${verb} ${status}`
+  }
+  return !event.aside && Object.hasOwn(EVENTS, event.event) ? EVENTS[event.event] : undefined
 }
 
 export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
   const { value: events = [], error } = useLoad(
     (abort) => loadEvents(report, span, abort),
-    [report.id, report.last],
+    [report.id, report.last, report.status],
   )
   const findings = report.findings.slice(0, MAX_MOMENTS)
   const moments: Moment[] = [
@@ -50,7 +83,10 @@ export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
       text: `${finding.worker && `${finding.worker}: `}${finding.message}${finding.recovered ? ' (recovered)' : ''}`,
       isFault: isFault(finding),
     })),
-    ...events,
+    ...events.flatMap((event, index) => {
+      const text = describeEvent(event, events.slice(0, index), report)
+      return text ? [{ time: event.time, text }] : []
+    }),
     { time: report.last, text: 'Last line' },
   ].sort((a, b) => Date.parse(a.time) - Date.parse(b.time))
 
@@ -93,6 +129,9 @@ export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
         <p class="muted">
           {MAX_LANES} of {workers.length} ranks are drawn, those at fault first.
         </p>
+      )}
+      {events.length >= MAX_MOMENTS && (
+        <p class="muted">Only the last {MAX_MOMENTS} events of the monitor are listed.</p>
       )}
       <ol>
         {moments.map(({ time, text, isFault }) => (
