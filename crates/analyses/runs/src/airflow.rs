@@ -30,6 +30,7 @@ use crate::candidate::{
     shared_matchers,
 };
 use crate::discovery::{Found, Locator};
+use crate::mentions::Mentions;
 use crate::resolve::{MARGIN, Resolved};
 use crate::substreams::{self, has_stages};
 
@@ -40,6 +41,8 @@ const MAX_VERDICTS: usize = 50_000;
 const MAX_OWN_STATEMENTS: usize = 20_000;
 /// How many lines are read where the latest few suffice.
 const FEW_LINES: usize = 64;
+/// The pod of a task that has logged more lines has mentioned Airflow.
+const MAX_ANONYMOUS_LINES: u64 = 1000;
 /// The lines of a try are looked for this far around its statements.
 pub(crate) const TRY_MARGIN: Duration = Duration::from_mins(5);
 /// The scheduler mentions a task at most this long before its first line.
@@ -210,13 +213,16 @@ pub(crate) async fn served_by(
     limits: &Limits,
     process: &Resolved,
     labels: &Labels,
+    mentions: &Mentions,
 ) -> Result<Option<Vec<Locator>>> {
-    let own = analyzer
-        .entries(&matching(&process.scope.context, RUN_LINES), Direction::Backward, FEW_LINES)
-        .await?;
-    let dags = merge(&own);
-    if !dags.is_empty() {
-        return Ok(Some(dags));
+    if mentions.has_airflow {
+        let statements = matching(&process.scope.context, RUN_LINES);
+        let dags = merge(&analyzer.entries(&statements, Direction::Backward, FEW_LINES).await?);
+        if !dags.is_empty() {
+            return Ok(Some(dags));
+        }
+    } else if process.candidate.output.lines > MAX_ANONYMOUS_LINES {
+        return Ok(None);
     }
     let Some(pod) = identity::origin(labels).get(Part::Pod) else { return Ok(None) };
 

@@ -111,6 +111,7 @@ pub(super) enum Source {
 }
 
 /// The lines of a run.
+#[derive(Clone)]
 pub(super) struct Scope {
     /// Selects the lines that count as the run's.
     pub(super) query: String,

@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 use self::part::{Example, Part};
 use crate::airflow;
 use crate::candidate::{MAX_MATCHER_VALUES, SERVICE, add_matcher, any_of, label_filters, none_of};
+use crate::mentions::any_word;
 use crate::resolve::MARGIN;
 use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
 
@@ -34,6 +35,8 @@ const MAX_SCANNED_BLOCKS: u64 = 512;
 const PATH_WORDS: usize = 6;
 /// How many entries suggest how a part is split.
 const SAMPLE_ENTRIES: usize = 1000;
+/// Most failed runs have one of these in a line or a state report.
+const FAILURE_WORDS: [&str; 2] = ["Traceback", r#""failed""#];
 /// The memory for remembering that a run was seen.
 pub(crate) const SEEN_BYTES: usize = 24;
 
@@ -82,16 +85,19 @@ pub struct Pages {
     selection: Selection,
     /// What is left to do, last first.
     pending: Vec<(Search, Part)>,
+    puts_failures_first: bool,
     reach: Option<Reach>,
     /// The labels that the streams have had, of those that identify runs.
     keys: BTreeSet<&'static str>,
 }
 
 /// What a page is searched for.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Search {
     /// The runs that consist of streams.
     Streams,
+    /// Those of them that have one of the [`FAILURE_WORDS`].
+    Failures,
     /// The runs that Airflow's statements name.
     Airflow,
 }
@@ -132,44 +138,61 @@ impl Pages {
             selectors: limits.parse_run_selectors().unwrap_or_default(),
             selection,
             pending: vec![(Search::Airflow, Part::default()), (Search::Streams, Part::default())],
+            puts_failures_first: true,
             reach: None,
             keys: BTreeSet::new(),
         }
     }
 
-    /// Returns the next runs, or `None` at the end. A run may be in several pages, each of which counts other streams of it.
+    /// Returns the next runs, which may be none, or `None` at the end. A run may be in several pages, which may count only some of its
+    /// streams. If there are many pages, runs that seem to have failed come first.
     ///
     /// # Errors
     /// See [`Analyzer::summarize`]. The pages must not be used after an error.
     pub async fn next(&mut self) -> Result<Option<Vec<Found>>> {
-        while let Some((search, part)) = self.pending.pop() {
-            let mut has_few_streams = false;
-            let runs = match search {
-                Search::Airflow => Box::pin(self.find_dags(&part)).await,
-                Search::Streams => {
-                    match substreams::list(&self.analyzer, &part.streams(&self.plain()?)).await {
-                        Ok(streams) if streams.is_empty() && part == Part::default() => break,
-                        Ok(streams) => {
-                            has_few_streams = true;
-                            Box::pin(self.find_in_streams(&part, streams)).await
-                        }
-                        Err(error) => Err(error),
-                    }
-                }
-            };
-
-            match runs {
-                Ok(runs) if runs.is_empty() => {}
-                Ok(runs) => return Ok(Some(runs)),
-                Err(error) if is_memory_error(&error) => {
-                    let parts = Box::pin(self.split(&part, has_few_streams)).await?.ok_or(error)?;
-                    self.pending.extend(parts.into_iter().map(|part| (search, part)));
-                }
-                Err(error) => return Err(error),
+        let Some((search, part)) = self.pending.pop() else { return Ok(None) };
+        let mut chosen = part.entries(&self.selection);
+        if search == Search::Failures {
+            chosen = chosen.with_stages(&any_word(&FAILURE_WORDS));
+            if self.analyzer.sample(&chosen, 1).await?.is_empty() {
+                return Ok(Some(Vec::new()));
             }
         }
-        self.pending.clear();
-        Ok(None)
+
+        let is_first = search == Search::Streams && part == Part::default();
+        let mut has_few_streams = false;
+        let runs = if search == Search::Airflow {
+            Box::pin(self.find_dags(&chosen)).await
+        } else {
+            match substreams::list(&self.analyzer, &part.streams(&self.plain()?)).await {
+                Ok(streams) if streams.is_empty() && is_first => {
+                    self.pending.clear();
+                    return Ok(None);
+                }
+                Ok(streams) => {
+                    has_few_streams = true;
+                    Box::pin(self.find_in_streams(&part, &chosen, streams)).await
+                }
+                Err(error) => Err(error),
+            }
+        };
+
+        match runs {
+            Err(error) if is_memory_error(&error) => {
+                let parts = Box::pin(self.split(&part, has_few_streams)).await?.ok_or(error)?;
+                self.pending.extend(parts.iter().map(|part| (search, part.clone())));
+                if is_first && self.puts_failures_first {
+                    self.pending.extend(parts.into_iter().map(|part| (Search::Failures, part)));
+                }
+                Ok(Some(Vec::new()))
+            }
+            runs => runs.map(Some),
+        }
+    }
+
+    /// Returns the pages in any order, so that each stream is counted once.
+    pub(crate) fn unordered(self) -> Self {
+        Self { puts_failures_first: false, ..self }
     }
 
     /// Returns the labels that the streams have had so far, of those that identify runs.
@@ -222,21 +245,23 @@ impl Pages {
         self.analyzer.compute(split).await
     }
 
-    async fn find_dags(&mut self, part: &Part) -> Result<Vec<Found>> {
+    async fn find_dags(&mut self, chosen: &Selection) -> Result<Vec<Found>> {
         let is_large = self.reach().await? == Reach::Labels;
-        airflow::discover(&self.analyzer.for_skald(), &part.entries(&self.selection), is_large).await
+        airflow::discover(&self.analyzer.for_skald(), chosen, is_large).await
     }
 
-    /// Returns the runs of `part`, which has these `streams`.
-    async fn find_in_streams(&mut self, part: &Part, streams: Vec<Substream>) -> Result<Vec<Found>> {
+    /// Returns those runs of `part`, which has these `streams`, that have `chosen` entries.
+    async fn find_in_streams(
+        &mut self,
+        part: &Part,
+        chosen: &Selection,
+        streams: Vec<Substream>,
+    ) -> Result<Vec<Found>> {
         if streams.is_empty() {
             return Ok(Vec::new());
         }
-        let filtered = if has_stages(&self.selection.query) {
-            Some(Matches::read(&self.analyzer, &part.entries(&self.selection)).await?)
-        } else {
-            None
-        };
+        let filtered =
+            if has_stages(&chosen.query) { Some(Matches::read(&self.analyzer, chosen).await?) } else { None };
         let reach = self.reach().await?;
         let streams = self.substreams(part, streams, reach).await?;
         let has_key = |key: &&str| streams.iter().any(|stream| stream.labels.get(key).is_some());
@@ -289,25 +314,6 @@ impl Pages {
         }
         substreams::split(&analyzer, &selection, streams).await
     }
-}
-
-/// The runs of a selection.
-pub struct Discovery {
-    /// The runs.
-    pub runs: Vec<Found>,
-}
-
-/// Finds all runs of `selection`.
-///
-/// # Errors
-/// See [`Analyzer::summarize`].
-pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selection) -> Result<Discovery> {
-    let mut pages = Pages::new(analyzer, limits, selection.clone());
-    let mut runs = Vec::new();
-    while let Some(page) = pages.next().await? {
-        runs.extend(page);
-    }
-    Ok(Discovery { runs })
 }
 
 impl Newest {

@@ -9,17 +9,16 @@ use skald_analysis::patterns::LEVEL;
 use skald_analysis::{Analyzer, Selection, Summaries};
 use skald_diagnosis::paths::{RunFile, join_task_files, short_names};
 use skald_formats::state_report;
-use skald_logql::syntax::quote;
 use skald_model::{Labels, Result};
 use skald_patterns::{Extent, Summary};
 use skald_records::origin::Part;
-use skald_rpc::tasks::StreamStats;
 
 use super::candidate::{
     CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, RANK, SERVICE, Source, any_of, is_reports,
     process_keys, process_labels, qualifier, reports_matcher, run_file,
 };
-use crate::substreams::stream_selector;
+use crate::mentions::any_word;
+use crate::substreams::{list_streams, stream_selector};
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
@@ -46,57 +45,74 @@ pub(super) fn known_keys() -> impl Iterator<Item = &'static str> {
 pub(super) struct Scan {
     /// The keys that may identify a run, in the order of precedence.
     keys: Vec<String>,
-    /// The names of its stream labels.
-    label_names: Vec<String>,
     /// All lines, by their labels and structured metadata.
     stored: Summaries,
     /// The lines that mention an ID key, also by the values in their text.
-    parsed: Summaries,
-    streams: Vec<StreamStats>,
+    parsed: Option<Summaries>,
+    streams: BTreeSet<Labels>,
 }
 
 impl Scan {
     /// `by` is a key in addition to the known ones.
     pub(super) async fn read(analyzer: &Analyzer, selection: &Selection, by: Option<&str>) -> Result<Self> {
-        let known = Vec::from_iter(known_keys());
-        let custom = by.filter(|by| !known.contains(by));
+        let custom = by.filter(|by| known_keys().all(|known| known != *by));
         let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
-        let keys: Vec<_> = custom.into_iter().chain(known).map(str::to_owned).collect();
+        let scan = Self::count(analyzer, selection, custom, &id_keys).await?;
+        let streams = list_streams(analyzer, &[stream_selector(&selection.query)?], selection.range).await?;
+        Ok(Self { streams: streams.into_iter().map(|stream| stream.stream).collect(), ..scan })
+    }
 
-        let mut stages = mentions(&id_keys);
+    /// Reads the `lines` of a process, which are in `streams` and mention no other keys than `id_keys`.
+    pub(super) async fn read_process(
+        analyzer: &Analyzer,
+        lines: &Selection,
+        streams: BTreeSet<Labels>,
+        id_keys: &[&str],
+    ) -> Result<Self> {
+        Ok(Self { streams, ..Self::count(analyzer, lines, None, id_keys).await? })
+    }
+
+    /// Returns a scan without its streams. `id_keys` are looked for in the text.
+    async fn count(
+        analyzer: &Analyzer,
+        selection: &Selection,
+        custom: Option<&str>,
+        id_keys: &[&str],
+    ) -> Result<Self> {
+        let keys: Vec<_> =
+            custom.map(str::to_owned).into_iter().chain(known_keys().map(str::to_owned)).collect();
+        let mut stages = any_word(id_keys);
         let mut keys_and_fields = keys.clone();
         for source in [Source::Json, Source::Text] {
-            stages += &source.parser(&id_keys, |key| source.label(key));
+            stages += &source.parser(id_keys, |key| source.label(key));
             keys_and_fields.extend(id_keys.iter().map(|key| source.label(key)));
         }
 
         // Pushes arrive between these queries, so their order matters. A process that only `parsed` had would seem to
         // lack its labels, and each ID in its lines would become a run.
-        let parsed =
-            analyzer.count_by(&selection.with_stages(&stages), group_names(&keys_and_fields)).await?;
+        let mut parsed = None;
+        if !id_keys.is_empty() {
+            parsed = Some(
+                analyzer.count_by(&selection.with_stages(&stages), group_names(&keys_and_fields)).await?,
+            );
+        }
         let stored = analyzer.count_by(selection, group_names(&keys)).await?;
-
-        let selector = stream_selector(&selection.query)?.to_string();
-        let request = analyzer.metadata_request(selection.range, vec![selector]);
-        let streams = analyzer.frontend.series(request).await?;
-        let names: BTreeSet<_> =
-            streams.iter().flat_map(|stream| stream.labels.iter()).map(|(name, _)| name).collect();
-        let label_names = names.into_iter().map(str::to_owned).collect();
-        Ok(Self { keys, label_names, stored, parsed, streams })
+        Ok(Self { keys, stored, parsed, streams: BTreeSet::new() })
     }
 
     /// Returns the warnings of its queries.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.stored.warnings.iter().chain(&self.parsed.warnings).cloned().collect()
+        self.parsed.iter().chain([&self.stored]).flat_map(|summaries| summaries.warnings.clone()).collect()
     }
 
     /// Returns a candidate for each value of each key, in the order of the keys.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let stored = groups(&self.stored.groups);
-        let mut parsed = groups(&self.parsed.groups);
+        let mut parsed = self.parsed.as_ref().map_or_default(|parsed| groups(&parsed.groups));
         parsed.retain(|group| !is_reports(group.labels));
 
-        let mut runs = candidates(&self.keys, &self.label_names, &stored, &parsed);
+        let label_names = self.streams.iter().flat_map(Labels::iter).map(|(name, _)| name).collect();
+        let mut runs = candidates(&self.keys, &label_names, &stored, &parsed);
         find_stream_labels(&mut runs, &self.streams);
         find_reports_of_pods(&mut runs, &self.streams);
         // A `filename` in structured metadata is not the path of a log, unless it is a scheduler's, as with Airflow.
@@ -106,11 +122,6 @@ impl Scan {
 
         runs
     }
-}
-
-/// Returns the line filter for any of `keys`. It lets the indexes skip the services that never name a run.
-fn mentions(keys: &[&str]) -> String {
-    format!("|= {}", keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "))
 }
 
 fn group_names(keys: &[String]) -> BTreeSet<&str> {
@@ -132,14 +143,14 @@ fn groups(summaries: &[(Labels, Summary)]) -> Vec<Group<'_>> {
 /// Returns one candidate for each value of each of `keys`. `labels` are the names of the tenant's stream labels.
 fn candidates(
     keys: &[String],
-    labels: &[String],
+    labels: &BTreeSet<&str>,
     stored: &[Group<'_>],
     parsed: &[Group<'_>],
 ) -> Vec<Candidate> {
     let mut all = Vec::new();
     for key in keys {
         let is_label =
-            labels.contains(key) || JOB_KEYS.iter().chain(&FALLBACK_KEYS).any(|known| known == key);
+            labels.contains(key.as_str()) || JOB_KEYS.iter().chain(&FALLBACK_KEYS).any(|known| known == key);
         for mut run in group_by_key(key, stored, parsed) {
             run.is_label = is_label && run.source == Source::Stored;
             all.push(run);
@@ -205,14 +216,14 @@ fn add_sibling_files(runs: &mut [Candidate]) {
 
 /// Finds out which labels of `runs` are stream labels, which a summary does not distinguish from structured metadata.
 /// Only stream labels can go into a selector, where they avoid reading the lines of concurrent runs.
-fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
+fn find_stream_labels(runs: &mut [Candidate], streams: &BTreeSet<Labels>) {
     let keys: BTreeSet<_> = runs.iter().map(|run| run.key.clone()).collect();
     let mut ids_by_process = BTreeMap::<_, BTreeSet<_>>::new();
-    for StreamStats { labels, .. } in streams {
+    for labels in streams {
         let ids = keys.iter().filter_map(|key| Some((key.as_str(), stored_id(key, labels, None)?)));
         ids_by_process.entry(process_labels(labels)).or_default().extend(ids);
     }
-    let files: BTreeSet<_> = streams.iter().filter_map(|stream| stream.labels.get(FILENAME)).collect();
+    let files: BTreeSet<_> = streams.iter().filter_map(|stream| stream.get(FILENAME)).collect();
 
     for run in runs {
         let id = (run.key.as_str(), Cow::Borrowed(run.value.as_str()));
@@ -229,8 +240,8 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
 }
 
 /// Gives the runs whose ID is only in their lines the reports of their pods.
-fn find_reports_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
-    let reports = streams.iter().map(|stream| &stream.labels).filter(|labels| is_reports(labels));
+fn find_reports_of_pods(runs: &mut [Candidate], streams: &BTreeSet<Labels>) {
+    let reports = streams.iter().filter(|labels| is_reports(labels));
     let pods: BTreeSet<_> =
         reports.filter_map(|labels| Some([labels.get("job")?, labels.get(POD)?])).collect();
 

@@ -2,7 +2,7 @@
 //!
 //! `discovery` finds the runs of a selection, and `resolve` all streams of each. `reader` then reads a bounded number of lines, from
 //! which [`skald_diagnosis`] draws the conclusions. The monitor does the same in the background, through [`watch`], and records the
-//! results as [`events`]. A list of very many or very large runs is read from those. [`curves`] charts their metrics.
+//! results as [`events`]. A list takes ended runs from those, and very many or very large ones too. [`curves`] charts their metrics.
 //!
 //! The crate reads only through an [`Analyzer`], so its results obey deletes and label policies. It writes nothing.
 //!
@@ -22,12 +22,16 @@
 mod airflow;
 mod candidate;
 pub mod curves;
+mod description;
 mod discovery;
 mod evaluator;
 pub mod events;
+mod executions;
 mod grouping;
+mod mentions;
 mod reader;
 mod resolve;
+mod scope;
 mod site;
 mod substreams;
 pub mod watch;
@@ -49,9 +53,10 @@ use skald_model::{Direction, EntryLabels, LogEntry, Result, TenantLimits, TimeRa
 
 use self::candidate::{Candidate, FILENAME, JOB_ID};
 use self::discovery::Newest;
-pub use self::discovery::{Discovery, Found, Locator, Pages, RunKey, discover};
+pub use self::discovery::{Found, Locator, Pages, RunKey};
 use self::evaluator::{Evaluator, QUERY_COPIES, memory_bytes};
 use self::events::history::History;
+use self::events::history::recorded::{self, Recorded};
 use self::grouping::Scan;
 use self::reader::Depth;
 pub use self::resolve::MAX_REACH;
@@ -92,6 +97,8 @@ pub struct Request<'a> {
 struct Chosen {
     /// Most recently active first.
     runs: Vec<Resolved>,
+    /// The diagnoses that events have of some of them.
+    recorded: BTreeMap<RunKey, Run>,
     total_runs: usize,
     keys: Vec<String>,
     is_from_labels: bool,
@@ -184,6 +191,7 @@ impl Request<'_> {
 
     fn pages(self) -> Pages {
         Pages::new(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection.clone())
+            .unordered()
     }
 
     /// Returns the `limit` most recently active runs in `pages`.
@@ -214,7 +222,7 @@ impl Request<'_> {
             found = others.runs();
         }
 
-        let mut runs = self.resolve_all(found).await?;
+        let mut runs = self.resolve_all(found.iter().collect()).await?;
         runs.retain(|run| {
             (run.candidate.has_name(id) || run.locator.key.run == id)
                 && (run.parent.is_some() || self.by.is_none_or(|by| run.candidate.key == by))
@@ -295,11 +303,17 @@ impl Request<'_> {
         } else {
             Box::pin(self.newest(limit)).await?
         };
-        let Chosen { runs: listed, total_runs, keys, is_from_labels, mut warnings } = chosen;
+        let Chosen { runs: mut listed, mut recorded, total_runs, keys, is_from_labels, mut warnings } =
+            chosen;
+        let order = Vec::from_iter(listed.iter().map(|run| run.locator.key.clone()));
+        listed.retain(|run| !recorded.contains_key(&run.locator.key));
+
         let diagnosed = if is_from_labels { affordable_runs(&listed) } else { listed.len() };
         let evaluator = Evaluator::new(self.analyzer, self.limits, &listed, self.now).await?;
-        let mut runs = evaluator.list(&listed, diagnosed, &mut warnings).await?;
-        make_ids_unique(&mut runs, &Vec::from_iter(listed.iter().map(|run| &run.locator.key)));
+        let mut others = evaluator.list(&listed, diagnosed, &mut warnings).await?.into_iter();
+        let mut runs =
+            Vec::from_iter(order.iter().filter_map(|key| recorded.remove(key).or_else(|| others.next())));
+        make_ids_unique(&mut runs, &Vec::from_iter(&order));
 
         if is_from_labels {
             warnings.push(
@@ -324,8 +338,20 @@ impl Request<'_> {
     async fn newest(self, limit: usize) -> Result<Chosen> {
         let mut pages = self.pages();
         let found = self.discover(&mut pages, limit).await?;
-        let mut runs = self.resolve_all(found.runs()).await?;
-        runs.sort_by_key(|run| Reverse(run.locator.last));
+
+        let mut runs = Vec::new();
+        let mut recorded = BTreeMap::new();
+        for Recorded { resolved, run } in
+            recorded::find(self.analyzer, self.limits, found.runs(), self.now).await?
+        {
+            recorded.insert(resolved.locator.key.clone(), run);
+            runs.push(resolved);
+        }
+        let others = found.runs().iter().filter(|run| !recorded.contains_key(&run.locator.key));
+        let others = self.resolve_all(others.collect()).await?;
+        // The file of a task may lead to a recorded job.
+        runs.extend(others.into_iter().filter(|run| !recorded.contains_key(&run.locator.key)));
+        runs.sort_by(|a, b| (b.locator.last, &a.locator.key).cmp(&(a.locator.last, &b.locator.key)));
         let total_runs = runs.len() + found.older_runs();
         runs.truncate(limit);
         let wholes = futures::stream::iter(runs)
@@ -339,10 +365,17 @@ impl Request<'_> {
                 keys.insert(0, run.candidate.key.clone());
             }
         }
-        Ok(Chosen { runs, total_runs, keys, is_from_labels: pages.is_from_labels(), warnings: Vec::new() })
+        Ok(Chosen {
+            runs,
+            recorded,
+            total_runs,
+            keys,
+            is_from_labels: pages.is_from_labels(),
+            warnings: Vec::new(),
+        })
     }
 
-    async fn resolve_all(self, found: &[Found]) -> Result<Vec<Resolved>> {
+    async fn resolve_all(self, found: Vec<&Found>) -> Result<Vec<Resolved>> {
         let analyzer = self.analyzer.for_skald();
         let limits = self.limits.for_query(&analyzer.tenant);
         let runs = futures::stream::iter(0..found.len()).map(|index| {
@@ -391,8 +424,8 @@ impl Request<'_> {
                 runs,
                 total_runs: groups.len(),
                 keys,
-                is_from_labels: false,
                 warnings: scan.warnings(),
+                ..Chosen::default()
             })
         };
         self.analyzer.compute(choose).await

@@ -6,13 +6,11 @@
 //! 2. The first and last lines of its sources, and each [`Window`].
 //! 3. The lines that a preliminary diagnosis points to, such as those before the suspected cause.
 //!
-//! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes. A command
-//! whose steps have stopped is also [examined alone](commands).
+//! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes.
 
 mod collected;
-mod commands;
 pub(super) mod job;
-mod kernel;
+pub(super) mod kernel;
 mod sender;
 
 use std::sync::Arc;
@@ -20,14 +18,16 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Page, Selection};
 use skald_diagnosis::{
-    Category, Diagnosis, Evidence, Heartbeats, Job, KnownFailures, Rhythm, Run, Status, Window,
+    Category, Diagnosis, Evidence, Heartbeats, Job, KnownFailures, Line, Rhythm, Run, Status, Window, aliases,
 };
+use skald_formats::state_report::State;
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Direction, Result, TimeRange, Timestamp};
 
 use self::collected::Collected;
 use super::candidate::Candidate;
+use super::mentions::any_word;
 
 /// The number of lines that are read from the end of each source.
 const TAIL_LINES: usize = 250;
@@ -43,11 +43,15 @@ const MAX_HEADS: usize = 2;
 const MAX_QUIET_WORKERS: usize = 4;
 /// The number of lines in a targeted read, such as that of one worker.
 const WORKER_LINES: usize = 200;
+/// A line with a loss has one of these.
+const LOSS_WORDS: [&str; 3] = ["loss", "Loss", "LOSS"];
+/// With this many losses in the tail, earlier ones do not change which is the run's.
+const MIN_LOSS_LINES: usize = 16;
 
 /// How much is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Only what decides the status.
+    /// Only what decides the status. A reported success without an error or a NaN needs no windows. Any other run is read as for a list.
     Status,
     /// Enough for the status and the cause.
     List,
@@ -106,7 +110,6 @@ impl Reader<'_> {
     /// Collects the evidence of the run and diagnoses it. `job` is what its scheduler says.
     pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
         let mut examined = self.examine_with_rhythm(job).await?;
-        commands::find_hang(self, &mut examined).await?;
         sender::explain_silence(self, &mut examined.diagnosis).await?;
 
         match kernel::search(self.analyzer, &examined.diagnosis).await {
@@ -148,8 +151,19 @@ impl Reader<'_> {
         }
 
         self.read_heads(&mut collected).await?;
-        let reads = self.first_reads(&mut collected);
-        let collected = self.read(collected, reads).await?;
+        let windows = self.window_reads(&mut collected);
+        let tails = self.source_tail_reads(&mut collected);
+        let is_plain = self.depth == Depth::Status && self.seems_plain(&collected).await?;
+        let mut collected = self.read(collected, tails).await?;
+        if is_plain {
+            let examined = self.diagnose(collected).await?;
+            if self.has_plainly_succeeded(&examined) {
+                return Ok(examined);
+            }
+            collected = examined.collected;
+        }
+
+        let collected = self.read(collected, windows).await?;
         let reads = self.context_reads(&collected);
         let collected = self.read(collected, reads).await?;
         let Examined { collected, diagnosis, .. } = self.diagnose(collected).await?;
@@ -171,6 +185,33 @@ impl Reader<'_> {
             return Ok(Examined { collected, diagnosis, without_kernel: None });
         }
         self.diagnose(collected).await
+    }
+
+    /// Returns `true` if the platform reports a success, and no window can have an error, a NaN or a later loss than the tail.
+    async fn seems_plain(&self, collected: &Collected) -> Result<bool> {
+        let evidence = &collected.evidence;
+        if evidence.job().is_none_or(|job| job.latest().state != State::Succeeded)
+            || evidence.activities.iter().any(|activity| activity.errors > 0)
+            || evidence.lines.iter().any(|line| Window::Divergence.admits(line))
+        {
+            return Ok(false);
+        }
+
+        let has_loss = |line: &Line| LOSS_WORDS.iter().any(|word| line.text.contains(word));
+        if has_steps(evidence)
+            && evidence.lines.iter().filter(|line| has_loss(line)).count() >= MIN_LOSS_LINES
+        {
+            return Ok(true);
+        }
+        // The lines around the last step may name an MLflow run.
+        let mentions = self.context.with_stages(&any_word(&[&LOSS_WORDS[..], &[aliases::MARK]].concat()));
+        Ok(self.analyzer.sample(&mentions, 1).await?.is_empty())
+    }
+
+    fn has_plainly_succeeded(&self, Examined { collected, diagnosis, .. }: &Examined) -> bool {
+        diagnosis.status == Status::Succeeded
+            && diagnosis.findings.is_empty()
+            && self.worker_reads(collected, diagnosis).is_empty()
     }
 
     async fn count_and_read_tail(&self) -> Result<Collected> {
@@ -242,9 +283,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Plans to read the end of each source, and the windows of which the tail may lack something.
-    fn first_reads(&self, collected: &mut Collected) -> Vec<Read> {
-        let mut reads = self.source_tail_reads(collected);
+    /// Plans to read the windows of which the tail may lack something.
+    fn window_reads(&self, collected: &mut Collected) -> Vec<Read> {
         let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
         let max_errors = Window::Errors.max_lines();
         if self.depth == Depth::Full && errors > max_errors as u64 {
@@ -255,8 +295,7 @@ impl Reader<'_> {
 
         let lines = &collected.evidence.lines;
         let count = |window: Window| lines.iter().filter(|line| window.admits(line)).count();
-        let has_steps = count(Window::Progress)
-            > 2 * collected.evidence.activities.len().min(Window::Progress.max_lines() / 4);
+        let has_steps = has_steps(&collected.evidence);
         let is_needed = |window: &Window| match window {
             Window::Errors => errors > count(*window) as u64,
             Window::Progress => !has_steps,
@@ -266,11 +305,11 @@ impl Reader<'_> {
                     || lines.last().is_some_and(|last| self.now.since(last.time) > Duration::from_mins(5))
             }
         };
-        reads.extend(Window::ALL.into_iter().filter(is_needed).map(|window| {
+        let reads = Window::ALL.into_iter().filter(is_needed).map(|window| {
             let read = if window.keeps_first() { Read::first } else { Read::last };
             read(window.max_lines(), self.context.with_stages(&window.filter()))
-        }));
-        reads
+        });
+        reads.collect()
     }
 
     /// Plans to read around the last error and the last step, if they precede the tail.
@@ -403,6 +442,12 @@ impl Reader<'_> {
             })
             .await
     }
+}
+
+/// Returns `true` if the lines have enough steps to show how far each worker has come.
+fn has_steps(evidence: &Evidence) -> bool {
+    let steps = evidence.lines.iter().filter(|line| Window::Progress.admits(line)).count();
+    steps > 2 * evidence.activities.len().min(Window::Progress.max_lines() / 4)
 }
 
 impl Read {

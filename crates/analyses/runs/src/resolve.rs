@@ -10,14 +10,15 @@ use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, run_file};
 use skald_diagnosis::paths::short_names;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, Labels, Limits, Matcher, Result, TimeRange, Timestamp, events};
+use skald_model::{Kind, Labels, Limits, Matcher, Result, Selector, TimeRange, Timestamp, events};
 use skald_records::origin::Part;
 
 use crate::airflow::{self, Dag};
 use crate::candidate::{Candidate, Scope, label_filters, shared_matchers};
 use crate::discovery::{Locator, Member, RunKey, identify};
 use crate::grouping::Scan;
-use crate::substreams::{self, Substream, has_stages};
+use crate::mentions::Mentions;
+use crate::substreams::{self, Substream, has_stages, stream_selector};
 
 /// How far around its known lines a run is first looked for.
 pub(crate) const MARGIN: Duration = Duration::from_hours(24);
@@ -27,6 +28,7 @@ pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
 const MAX_TRIALS: usize = 5000;
 
 /// A run with all its streams.
+#[derive(Clone)]
 pub(crate) struct Resolved {
     pub(crate) locator: Locator,
     pub(crate) candidate: Candidate,
@@ -58,20 +60,22 @@ pub(crate) async fn resolve(
         return Ok(Vec::new());
     };
 
-    let is_task = run.candidate.dag_run.is_some() || labels.get("dag_id").is_some();
-    let by = &run.locator.key.by;
-    if is_task && !identity::is_job(by) {
-        let mut runs = trials(analyzer, run, active).await?;
+    let is_process = identity::is_process(&run.locator.key.by);
+    let mentions =
+        if is_process { Mentions::read(analyzer, &run.scope.context).await? } else { Mentions::default() };
+    if run.may_be_task(&labels) {
+        let mut runs = trials(analyzer, run, &mentions, active).await?;
         Box::pin(airflow::find_parents(analyzer, limits, &mut runs, &labels)).await?;
         return Ok(runs);
     }
-    if identity::is_process(by)
-        && let Some(mut dags) = Box::pin(airflow::served_by(analyzer, limits, &run, &labels)).await?
+    if is_process
+        && let Some(mut dags) =
+            Box::pin(airflow::served_by(analyzer, limits, &run, &labels, &mentions)).await?
     {
         // A scheduler or a worker is a part of none of its DAG runs.
         return Ok(if dags.len() == 1 { vec![Resolved { parent: dags.pop(), ..run }] } else { Vec::new() });
     }
-    trials(analyzer, run, active).await
+    trials(analyzer, run, &mentions, active).await
 }
 
 /// Returns the run of `locator` with all its trials, and the labels of one of its substreams.
@@ -84,46 +88,80 @@ async fn resolve_whole(
     let earliest = locator.last.minus(MAX_REACH);
     let mut range =
         TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN).min(until));
-    let (key, mut whole, labels) = loop {
+    loop {
         let selection = Selection { query: locator.query.clone(), range };
         let mut streams = substreams::list(analyzer, &selection).await?;
         // The pods that share the stream of a process are no part of it.
         if identity::is_process(&locator.key.by) && !has_stages(&locator.query) {
             streams = substreams::split(analyzer, &selection, streams).await?;
         }
-        let key = locator.key.clone();
-        let Some((key, run, labels)) = analyzer.compute(move |_| Ok(assemble(&key, &streams))).await? else {
+        let own = locator.clone();
+        let widest = Selection { query: widest_selector(limits, &[]), range };
+        let Some((run, labels)) =
+            analyzer.compute(move |_| Ok(Resolved::new(own, &streams, &widest))).await?
+        else {
             return Ok(None);
         };
 
-        // Lines near an end of the range may go on beyond it.
-        let start = if run.extent.first.since(range.start) < MARGIN / 2 { earliest } else { range.start };
-        let end = if range.end.since(run.extent.last) < MARGIN / 2 {
-            locator.last.plus(MAX_REACH).min(until)
-        } else {
-            range.end
-        };
+        let start = if run.may_begin_earlier() { earliest } else { range.start };
+        let end = if run.may_end_later() { locator.last.plus(MAX_REACH).min(until) } else { range.end };
         if range == TimeRange::new(start, end) {
-            break (key, run, labels);
+            return Ok(Some((run, labels)));
         }
         range = TimeRange::new(start, end);
-    };
-    whole.known_ranks = locator.ranks;
-
-    let scope = whole.scope(&Selection { query: widest_selector(limits, &[]), range }, &[]);
-    let locator = Locator { key, first: whole.extent.first, last: whole.extent.last, ..locator.clone() };
-    Ok(Some((
-        Resolved { locator, candidate: whole, scope, range, is_superseded: false, dag: None, parent: None },
-        labels,
-    )))
+    }
 }
 
-async fn trials(analyzer: &Analyzer, run: Resolved, active: TimeRange) -> Result<Vec<Resolved>> {
+/// Returns those runs of `locators` that are no tasks and lie near their known lines, each with all its trials. The runs that consist of
+/// whole streams share one query.
+pub(crate) async fn resolve_plain(
+    analyzer: &Analyzer,
+    limits: &Limits,
+    locators: Vec<Locator>,
+) -> Result<Vec<Resolved>> {
+    let Some(times) = locators.iter().map(Locator::times).reduce(|all, own| all.hull(&own)) else {
+        return Ok(Vec::new());
+    };
+    let range = TimeRange::new(times.start.minus(MARGIN), times.end.plus(MARGIN));
+    let (filtered, plain): (Vec<_>, Vec<_>) =
+        locators.into_iter().partition(|locator| has_stages(&locator.query));
+
+    let mut runs = Vec::new();
+    for locator in &filtered {
+        runs.extend(resolve_whole(analyzer, limits, locator, Timestamp::MAX).await?);
+    }
+    if !plain.is_empty() {
+        let selectors =
+            plain.iter().map(|locator| stream_selector(&locator.query)).collect::<Result<Vec<_>>>()?;
+        let streams = substreams::list_streams(analyzer, &selectors, range).await?;
+        let widest = Selection { query: widest_selector(limits, &[]), range };
+        let assemble = move |_: &_| {
+            let resolve = |(locator, selector): (Locator, &Selector)| {
+                let own = streams.iter().filter(|stream| selector.matches(stream.stream.as_ref()));
+                Resolved::new(locator, &Vec::from_iter(own.cloned()), &widest)
+            };
+            Ok(Vec::from_iter(plain.into_iter().zip(&selectors).filter_map(resolve)))
+        };
+        runs.extend(analyzer.compute(assemble).await?);
+    }
+
+    runs.retain(|(run, labels)| !(run.may_be_task(labels) || run.may_begin_earlier() || run.may_end_later()));
+    Ok(runs.into_iter().map(|(run, _)| run).collect())
+}
+
+async fn trials(
+    analyzer: &Analyzer,
+    run: Resolved,
+    mentions: &Mentions,
+    active: TimeRange,
+) -> Result<Vec<Resolved>> {
     if !identity::is_process(&run.locator.key.by) {
         return Ok(vec![run]);
     }
 
-    match Scan::read(analyzer, &run.scope.context, None).await {
+    match Scan::read_process(analyzer, &run.scope.context, run.candidate.streams.clone(), &mentions.keys)
+        .await
+    {
         Ok(scan) => analyzer.compute(move |_| Ok(run.split(scan.candidates(), active))).await,
         // It has too many IDs for a query.
         Err(error) if error.kind == Kind::InvalidArgument => Ok(vec![run]),
@@ -190,6 +228,37 @@ fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate, L
 }
 
 impl Resolved {
+    /// Returns the run of `locator` among `streams`, which are those in `all`, and the labels of one of its substreams.
+    fn new(locator: Locator, streams: &[Substream], all: &Selection) -> Option<(Self, Labels)> {
+        let (key, mut candidate, labels) = assemble(&locator.key, streams)?;
+        candidate.known_ranks = locator.ranks;
+        let run = Self {
+            locator: Locator { key, first: candidate.extent.first, last: candidate.extent.last, ..locator },
+            scope: candidate.scope(all, &[]),
+            candidate,
+            range: all.range,
+            is_superseded: false,
+            dag: None,
+            parent: None,
+        };
+        Some((run, labels))
+    }
+
+    /// Lines near an end of the range may go on beyond it.
+    fn may_begin_earlier(&self) -> bool {
+        self.locator.first.since(self.range.start) < MARGIN / 2
+    }
+
+    fn may_end_later(&self) -> bool {
+        self.range.end.since(self.locator.last) < MARGIN / 2
+    }
+
+    /// `labels` are those of one of its substreams.
+    fn may_be_task(&self, labels: &Labels) -> bool {
+        let names_dag = self.candidate.dag_run.is_some() || labels.get("dag_id").is_some();
+        names_dag && !identity::is_job(&self.locator.key.by)
+    }
+
     /// Returns a group that a caller has asked for by its key. `all` are the groups with which it may share processes.
     pub(crate) fn for_group(candidate: &Candidate, selection: &Selection, all: &[Candidate]) -> Self {
         let key = RunKey { by: candidate.key.clone(), run: candidate.value.clone() };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity;
 use skald_logql::Expr;
-use skald_model::{Error, Labels, MatchOp, Result, Selector};
+use skald_model::{Error, Labels, MatchOp, Result, Selector, TimeRange};
 use skald_patterns::Extent;
 use skald_records::origin::{INSTANCE, Part};
 
@@ -31,8 +31,22 @@ type Names<'a> = (Reverse<usize>, Vec<&'a str>);
 
 /// Returns the streams of `selection`. If it has stages, returns the substreams of the lines that pass them.
 pub(crate) async fn list(analyzer: &Analyzer, selection: &Selection) -> Result<Vec<Substream>> {
-    let range = selection.range;
-    let request = analyzer.metadata_request(range, vec![stream_selector(&selection.query)?.to_string()]);
+    let selector = stream_selector(&selection.query)?;
+    let streams = list_streams(analyzer, &[selector], selection.range).await?;
+    if has_stages(&selection.query) && !streams.is_empty() {
+        read(analyzer, selection, streams).await
+    } else {
+        Ok(streams)
+    }
+}
+
+/// Returns the whole streams that match any of `selectors`.
+pub(crate) async fn list_streams(
+    analyzer: &Analyzer,
+    selectors: &[Selector],
+    range: TimeRange,
+) -> Result<Vec<Substream>> {
+    let request = analyzer.metadata_request(range, selectors.iter().map(Selector::to_string).collect());
     let streams = analyzer.frontend.series(request).await?.into_iter().map(|stream| Substream {
         stream: stream.labels.clone(),
         labels: stream.labels,
@@ -42,12 +56,7 @@ pub(crate) async fn list(analyzer: &Analyzer, selection: &Selection) -> Result<V
             last: stream.max_ts.min(range.end - 1),
         },
     });
-    let streams = Vec::from_iter(streams);
-    if has_stages(&selection.query) && !streams.is_empty() {
-        read(analyzer, selection, streams).await
-    } else {
-        Ok(streams)
-    }
+    Ok(streams.collect())
 }
 
 /// Replaces those of `streams` that match the plain `selection` by their substreams.
@@ -73,7 +82,11 @@ pub(crate) async fn split(
 }
 
 /// Returns the substreams in `streams` that have lines in `selection`. The memory of a query bounds their number.
-pub(crate) async fn read(analyzer: &Analyzer, selection: &Selection, streams: Vec<Substream>) -> Result<Vec<Substream>> {
+pub(crate) async fn read(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    streams: Vec<Substream>,
+) -> Result<Vec<Substream>> {
     let mut names = BTreeSet::<&str>::from_iter(identity::substream_names());
     names.extend(streams.iter().flat_map(|stream| stream.stream.iter()).map(|(name, _)| name));
     let summaries = analyzer.count_by(selection, names).await?;

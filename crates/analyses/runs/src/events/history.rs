@@ -1,5 +1,7 @@
 //! Lists runs from their events, where diagnosing them would take too long.
 
+pub(crate) mod recorded;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -15,7 +17,7 @@ use super::{EventReader, Kinds, PAGE_EVENTS, Progress, RunEvent, STATUS_VALIDITY
 use crate::discovery::{self, SEEN_BYTES};
 use crate::{limit_warning, make_ids_unique, memory_bytes};
 
-/// Up to this many runs are diagnosed for each request. That is more recent than their events, and adds their settings.
+/// Up to this many runs are checked against their lines for each request, which are more recent than their events.
 const MAX_DIAGNOSED_RUNS: u64 = 1000;
 /// LogQL for the beginning of a run's first event.
 pub(super) const STARTED: &str = r#"`{"event":"started"`"#;
@@ -122,7 +124,7 @@ impl<'a> History<'a> {
         for reader in &mut self.readers {
             let Some(mut events) = reader.next_page_of(limit).await? else { continue };
 
-            events.retain(|event| self.seen.insert(event.locator.key.digest()));
+            events.retain(|event| !event.is_aside && self.seen.insert(event.locator.key.digest()));
             self.analyzer.memory.charge(SEEN_BYTES * events.len())?;
             events.retain(|event| !event.kind.is_final() || event.run.last.0 >= self.range.start);
             return Ok(Some(events));

@@ -1,10 +1,12 @@
 //! Searches the kernel logs of a run's nodes. The reader's label policy applies, as to any query.
 
-use skald_analysis::{Analyzer, Selection};
+use std::collections::{BTreeMap, BTreeSet};
+
+use skald_analysis::{Analyzer, Page, Selection};
 use skald_diagnosis::Diagnosis;
 use skald_diagnosis::kernel::{KEYWORDS, KernelLine, PROGRAM_ERRORS, short_name};
 use skald_logql::syntax::quote;
-use skald_model::{Direction, LogEntry, MatchOp, Result};
+use skald_model::{Direction, LogEntry, MatchOp, Result, TimeRange};
 use skald_records::origin::{INSTANCE, Part};
 
 use crate::candidate::{FILENAME, run_file};
@@ -19,33 +21,45 @@ const NO_RUN: &str = r#"run_id="", job_id="", job_name="""#;
 /// Returns what the kernels logged when the run failed or hung.
 pub(super) async fn search(analyzer: &Analyzer, diagnosis: &Diagnosis) -> Result<Vec<KernelLine>> {
     let Some(range) = diagnosis.kernel_range() else { return Ok(Vec::new()) };
+    let entries = entries(analyzer, &diagnosis.nodes, range).await?;
+    let lines =
+        entries.iter().flat_map(|(key, page)| page.iter().filter_map(|entry| kernel_line(entry, key)));
+    Ok(lines.filter(|line| diagnosis.nodes.contains(&line.node)).collect())
+}
+
+/// Returns the first entries in `range` that may be faults of `nodes`, by the label that names their node.
+pub(crate) async fn entries(
+    analyzer: &Analyzer,
+    nodes: &BTreeSet<String>,
+    range: TimeRange,
+) -> Result<BTreeMap<String, Page>> {
     let labels = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
-    let hosts = quote(&host_pattern(diagnosis));
+    let hosts = quote(&host_pattern(nodes));
     let keywords = KEYWORDS.map(quote).join(" or ");
     let mut no_container = pod_matchers(MatchOp::NotMatch);
     no_container.extend(Part::Container.names().iter().map(|name| format!(r#"{name}="""#)));
     // Only the filter applies to structured metadata.
     let [matchers, filter] = [", ", " and "].map(|separator| no_container.join(separator));
 
-    let mut lines = Vec::new();
+    let mut pages = BTreeMap::new();
     for key in labels.iter().filter(|key| Part::Node.names().contains(&key.as_str()) || *key == INSTANCE) {
         let query = format!(
             "{{{key}=~{hosts}, {NO_RUN}, {matchers}}} |= {keywords} !~ `{PROGRAM_ERRORS}` | {filter}"
         );
         let entries =
             analyzer.all_entries(&Selection { query, range }, Direction::Forward, MAX_LINES).await?;
-        lines.extend(entries.iter().filter_map(|entry| kernel_line(entry, key)));
+        if !entries.is_empty() {
+            pages.insert(key.clone(), entries);
+        }
     }
-
-    lines.retain(|line| diagnosis.nodes.contains(&line.node));
-    Ok(lines)
+    Ok(pages)
 }
 
-fn host_pattern(diagnosis: &Diagnosis) -> String {
-    if diagnosis.nodes.len() > MAX_SELECTED_NODES {
+fn host_pattern(nodes: &BTreeSet<String>) -> String {
+    if nodes.len() > MAX_SELECTED_NODES {
         return ".+".to_owned();
     }
-    let names: Vec<_> = diagnosis.nodes.iter().map(|node| regex::escape(node)).collect();
+    let names: Vec<_> = nodes.iter().map(|node| regex::escape(node)).collect();
     format!("({})([.:].*)?", names.join("|"))
 }
 
