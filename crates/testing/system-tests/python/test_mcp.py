@@ -20,7 +20,7 @@ BINARY = os.environ["SKALD_BIN"]
 # A whole hour, two days ago, in Unix seconds.
 START = (int(time.time()) // 3600 - 48) * 3600
 ACCOUNTS = {
-    "root": {"tenants": ["team", "twin", "_audit"], "permissions": ["read", "write", "rules"]},
+    "root": {"tenants": ["team", "twin", "sweep", "_audit"], "permissions": ["read", "write", "rules"]},
     "restricted": {"tenants": ["team"], "permissions": ["read"], "selectors": ['{zone="open"}']},
     "auditee": {"tenants": ["team"], "permissions": ["read"]},
     "writer": {"tenants": ["team"], "permissions": ["write"]},
@@ -50,6 +50,13 @@ def run(name, error, zone):
     return stream(enumerate(lines), app="trainer", run_id=name, zone=zone)
 
 
+def trial(command, line, state):
+    report = {"id": "7", "name": "fit", "part": command, "command_id": command, "state": state, "start_second": START}
+    labels = {"app": "trainer", "job_id": "7", "command_id": command}
+    return [stream([(9, line)], **labels), stream([(10, json.dumps(report))], **labels, stream="run_state")]
+
+
+SWEEP_STREAMS = [*trial("a", "KeyError: 'lr'", "failed"), *trial("b", "done", "succeeded"), *trial("c", "ValueError: shape", "failed")]
 OPEN_STREAMS = [
     stream([(n, f"level=info msg=served id={n} status={404 if n % 10 == 0 else 200}") for n in range(1200)], app="api", zone="open"),
     stream([(n, f"level=error database refused connection {n}") for n in range(900, 960)], app="db", zone="open"),
@@ -77,7 +84,7 @@ def address(tmp_path_factory):
     with subprocess.Popen(command, env={}) as server:
         try:
             wait_until("the server", lambda: request(f"http://{listen}/ready").status == 200, 120)
-            for tenant, streams in [("team", OPEN_STREAMS + CLOSED_STREAMS), ("twin", OPEN_STREAMS)]:
+            for tenant, streams in [("team", OPEN_STREAMS + CLOSED_STREAMS), ("twin", OPEN_STREAMS), ("sweep", SWEEP_STREAMS)]:
                 with http_client("root", tenant, httpx2.Client) as http:
                     http.post(f"http://{listen}/loki/api/v1/push", json={"streams": streams}).raise_for_status()
             yield f"http://{listen}"
@@ -171,6 +178,14 @@ def test_explains_runs(assistant):
     assert '"sweep-17" failed (out_of_memory)' in assistant.call("diagnose_run", run="17")
     assert "none of the 2" in assistant.call("diagnose_run", run="7", fails=True)
     assert "2 runs have this name" in assistant.call("diagnose_run", run="sweep", fails=True)
+
+
+def test_shows_each_execution(assistant):
+    for cause in "KeyError", "ValueError":
+        listed = assistant.call("runs", tenant="sweep", contains=cause)
+        assert "3 executions, 2 with a problem" in listed and 'command_id="b"' not in listed
+        assert re.search(r'\n\| +fit command_id="c" failed \(code\) .*: ValueError: shape', listed)
+    assert re.search(r'\n\| fit command_id="b" succeeded .*\n\| +query: .*command_id="b"', assistant.call("diagnose_run", tenant="sweep", run="7"))
 
 
 def test_log_text_is_quoted_and_cut(assistant):

@@ -22,8 +22,8 @@ use crate::selection::{Lookback, Selection, SelectionArgs, ui_view};
 const EXCERPT_LINES: usize = 6;
 const MAX_CANDIDATES: usize = 20;
 
-/// Explains how one run or job ended and why: the root cause with its traceback, follow-up errors, the state of each rank or task,
-/// its last lines and its settings.
+/// Explains how one run or job ended and why: the root cause with its traceback, follow-up errors, the state of each execution,
+/// rank or task, its last lines and its settings.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct DiagnoseRun {
     /// Its ID, its ID or name in MLflow, or a unique part of its name or path
@@ -77,6 +77,7 @@ impl Tool for DiagnoseRun {
         }
 
         write_findings(&mut response, &report.findings);
+        write_executions(&mut response, run);
         write_tasks(&mut response, &report.tasks);
         write_workers(&mut response, &report.workers);
         if let Some(cause) = report.findings.first() {
@@ -171,6 +172,24 @@ fn finding_row(finding: &Finding) -> String {
         let _ = write!(row, "\n{}", finding.text);
     }
     lines::indent(&row)
+}
+
+fn write_executions(response: &mut Response, run: &Run) {
+    if run.executions.is_empty() {
+        return;
+    }
+    let mut executions = Vec::from_iter(&run.executions);
+    executions.sort_by_key(|execution| (!execution.status.is_incident(), execution.is_retried));
+
+    response.note(format!("The run has {} executions. Those with a problem first:", run.total_executions));
+    let rows = Vec::from_iter(
+        executions
+            .iter()
+            .map(|execution| format!("{}\n  query: {}", runs::execution_row(execution), execution.query)),
+    );
+    response.all_rows(&rows, Share::Half, "executions");
+    let unlisted = run.total_executions.saturating_sub(rows.len());
+    response.omitted(unlisted, "executions", "The server lists no more; narrow start and end");
 }
 
 fn write_tasks(response: &mut Response, tasks: &[Task]) {

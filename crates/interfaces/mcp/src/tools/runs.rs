@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_diagnosis::summary::{Group, GroupBy, RunSummary, Totals};
-use skald_diagnosis::{Run, RunList, Status};
+use skald_diagnosis::{ExecutionSummary, Run, RunList, Status};
 use skald_logql::syntax::quote;
 
 use super::Tool;
@@ -19,6 +19,8 @@ use crate::{lines, no_match};
 
 const RUNS_PER_PAGE: usize = 50;
 const MAX_CAUSES: usize = 10;
+/// How many executions with a problem the list names for one run.
+const MAX_PROBLEMS: usize = 3;
 /// A cause of failure is listed separately if at least this many runs have it.
 const MIN_RUNS_PER_SHARED_CAUSE: usize = 2;
 
@@ -74,7 +76,8 @@ impl Tool for Runs {
             "{} runs pass the filters, most recent first. diagnose_run explains one:",
             runs.len()
         ));
-        let rows: Vec<_> = runs.iter().skip(self.offset).take(RUNS_PER_PAGE).map(|run| row(run)).collect();
+        let rows: Vec<_> =
+            runs.iter().skip(self.offset).take(RUNS_PER_PAGE).map(|run| list_row(run)).collect();
         let next = self.offset + response.rows(&rows, Share::All);
         let remedy = format!("Repeat with offset={next}, or filter by status or contains");
         response.omitted(runs.len().saturating_sub(next), "runs", remedy);
@@ -117,9 +120,13 @@ impl Runs {
         }
         let Some(text) = &self.contains else { return true };
 
-        let category = run.category.map_or_default(|category| category.to_string());
-        let outcome = format!("{category} {}", run.cause).to_lowercase().replace('_', " ");
-        is_named(run, text) || outcome.contains(&text.to_lowercase().replace('_', " "))
+        let wanted = text.to_lowercase().replace('_', " ");
+        let executions = run.executions.iter().map(|execution| (execution.category, &execution.cause));
+        let mut outcomes = executions.chain([(run.category, &run.cause)]).map(|(category, cause)| {
+            let category = category.map_or_default(|category| category.to_string());
+            format!("{category} {cause}").to_lowercase().replace('_', " ")
+        });
+        is_named(run, text) || outcomes.any(|outcome| outcome.contains(&wanted))
     }
 }
 
@@ -151,6 +158,39 @@ pub(super) fn warn_of_line_filters(response: &mut Response, selection: &Selectio
     if !is_bare_selector {
         response.note("Runs are judged by the matching lines alone. If the query hides some of their lines, use a stream selector.");
     }
+}
+
+/// Returns the row of `run`, and below it the first of its executions that have a problem.
+fn list_row(run: &Run) -> String {
+    let mut row = row(run);
+    if run.total_executions == 0 {
+        return row;
+    }
+
+    let problems = Vec::from_iter(run.executions.iter().filter(|execution| execution.status.is_incident()));
+    let _ = write!(row, "\n  {} executions", run.total_executions);
+    if !problems.is_empty() {
+        let bound = if run.executions.len() < run.total_executions { "at least " } else { "" };
+        let _ = write!(row, ", {bound}{} with a problem", problems.len());
+    }
+    for execution in problems.into_iter().take(MAX_PROBLEMS) {
+        let _ = write!(row, "\n  {}", execution_row(execution));
+    }
+    row
+}
+
+pub(super) fn execution_row(execution: &ExecutionSummary) -> String {
+    let ExecutionSummary { name, job, command_id, attempt, status, cause, first, last, .. } = execution;
+    let (key, value) = if command_id.is_empty() { ("job", job) } else { ("command_id", command_id) };
+    let category = execution.category.map_or_default(|category| format!(" ({category})"));
+    let head = format!("{name} {key}={} {status}{category} {}", quote(value), lines::span(first.0, last.0));
+
+    let mut facts = vec![head.trim_start().to_owned()];
+    facts.extend((*attempt > 0).then(|| format!("attempt {}", u64::from(*attempt) + 1)));
+    facts.extend(execution.exit_code.map(|code| format!("exit code {code}")));
+    facts.extend(execution.is_retried.then(|| "retried".to_owned()));
+    let cause = if cause.is_empty() { String::new() } else { format!(": {cause}") };
+    lines::indent(&format!("{}{cause}", facts.join(", ")))
 }
 
 pub(super) fn row(run: &Run) -> String {
