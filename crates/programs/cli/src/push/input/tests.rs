@@ -98,7 +98,8 @@ fn a_later_date_decides_the_order_of_a_file() {
 fn does_not_split_a_state_report() {
     let report = serde_json::json!({"id": "7", "state": "failed", "message": "x".repeat(3000)}).to_string();
     let record = serde_json::json!({"line": report, "labels": {"stream": "run_state"}}).to_string();
-    let limits = ServerLimits { max_line_bytes: 2048, ..ServerLimits::default() };
+    let mut limits = ServerLimits::default();
+    limits.max_line_bytes = 2048;
 
     for (arguments, text) in [(["-l", "stream=run_state"], &report), (["-f", "jsonl"], &record)] {
         let mut parser = Parser::new(flags(&arguments), limits, Reporter::new(true));
