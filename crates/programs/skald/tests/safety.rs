@@ -155,7 +155,7 @@ impl Server {
     }
 
     /// Returns the sum of all series of a metric.
-    fn metric(&self, name: &str) -> f64 {
+    pub(crate) fn metric(&self, name: &str) -> f64 {
         let metrics = self.get("/metrics").1;
         let series = metrics.lines().filter(|line| line.starts_with(name));
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()

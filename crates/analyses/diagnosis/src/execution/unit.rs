@@ -201,9 +201,10 @@ impl Execution {
         }
     }
 
-    /// Returns the times from its start to its end, or to its last report.
+    /// Returns the times from its start, or an earlier wait, to its end or its last report.
     pub fn times(&self) -> TimeRange {
-        TimeRange::inclusive(self.first, self.last)
+        let first = self.launches.iter().map(|launch| launch.first_seen).fold(self.first, Timestamp::min);
+        TimeRange::inclusive(first, self.last)
     }
 
     pub(super) fn start(&self) -> Option<Timestamp> {
