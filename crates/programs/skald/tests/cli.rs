@@ -249,6 +249,48 @@ fn limit_of_runs_counts_those_that_pass_the_filter() {
 }
 
 #[test]
+fn runs_shows_each_execution_with_its_own_cause() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let first = now() / SECOND - 600;
+    let trials = [("a", "KeyError: 'lr'", 1), ("b", "done", 0), ("c", "ValueError: bad \u{7} shape", 2)];
+    for ((command, line, exit_code), start) in trials.into_iter().zip(first..) {
+        let mut labels = json!({"app": "fit", "job_id": "sweep", "command_id": command});
+        server.push_lines(&labels, (start + 29) * SECOND, SECOND, [line]);
+
+        let state = if exit_code == 0 { "succeeded" } else { "failed" };
+        let report = json!({
+            "id": "sweep", "name": "train.py", "part": command, "command_id": command, "state": state,
+            "exit_code": exit_code, "start_second": start, "end_second": start + 30,
+        });
+        labels["stream"] = json!("run_state");
+        server.push_lines(&labels, (start + 30) * SECOND, SECOND, [report.to_string()]);
+    }
+
+    // The rows of the executions, without their dates and times.
+    let rows = |arguments: &[&str]| {
+        let text = client_stdout(&server, arguments, "");
+        let is_time =
+            |word: &&str| word.starts_with(|c: char| c.is_ascii_digit()) && word.contains(['-', ':']);
+        let rows = text.lines().filter(|line| line.trim_start().starts_with("train.py "));
+        Vec::from_iter(
+            rows.map(|row| Vec::from_iter(row.split_whitespace().filter(|word| !is_time(word))).join(" ")),
+        )
+    };
+    assert_eq!(
+        rows(&["runs"]),
+        ["train.py a failed code 30s - KeyError: 'lr'", "train.py c failed code 30s - ValueError: bad shape"]
+    );
+    assert_eq!(
+        rows(&["runs", "sweep"]),
+        [
+            "train.py a failed code 30s 1 KeyError: 'lr'",
+            "train.py b succeeded - 30s 0",
+            "train.py c failed code 30s 2 ValueError: bad shape",
+        ]
+    );
+}
+
+#[test]
 fn query_exits_cleanly_on_broken_pipe() {
     let (_dir, server) = Server::start_temp(&[]);
     let line = "x".repeat(200);

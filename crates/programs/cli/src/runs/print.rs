@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use skald_diagnosis::summary::{Group, RunSummary, Totals};
-use skald_diagnosis::{Confidence, FindingKind, Run, RunReport, Status, Worker};
+use skald_diagnosis::{Confidence, ExecutionSummary, FindingKind, Run, RunReport, Status, Worker};
+use skald_model::time::TimestampExt as _;
 
 use crate::reporter::{format_count, format_quantity};
 use crate::table::Align::{Left, Right};
@@ -18,8 +19,9 @@ const EXAMPLE_RUNS: usize = 3;
 const MAX_TEXT_LINES: usize = 40;
 
 pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result<()> {
-    let rows = runs.iter().map(|run| {
-        [
+    let mut rows = Vec::new();
+    for run in runs {
+        rows.push([
             printable(&run.title()),
             run.status.to_string(),
             or_dash(run.category),
@@ -27,11 +29,40 @@ pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result
             or_dash(run.facts.duration_seconds.map(format_duration)),
             or_dash(run.facts.loss.map(format_loss)),
             printable(&run.cause_or_reason()),
-        ]
-    });
+        ]);
+        rows.extend(problem_rows(run, zone));
+    }
 
     let header = ["RUN", "STATUS", "CATEGORY", "LAST LINE", "DURATION", "LOSS", "CAUSE"];
-    write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Left, Left, Right, Right, Left])
+    write_table(out, header, &rows, [Left, Left, Left, Left, Right, Right, Left])
+}
+
+/// Returns the rows of the list for the executions of `run` that have a problem.
+fn problem_rows(run: &Run, zone: Zone) -> Vec<[String; 7]> {
+    let problems = run.executions.iter().filter(|execution| execution.status.is_incident());
+    let mut rows = Vec::from_iter(problems.map(|execution| {
+        [
+            format!("  {}", execution_name(execution)),
+            execution_status(execution),
+            or_dash(execution.category),
+            format_minutes(execution.last.0, zone),
+            execution_duration(execution),
+            "-".to_owned(),
+            printable(&execution.cause),
+        ]
+    }));
+
+    // The server lists the problems first, after the execution that decides the status.
+    let listed = run.executions.len();
+    let may_have_more = listed < run.total_executions && rows.len() + 1 >= listed;
+    if may_have_more && (run.is_incident() || !rows.is_empty()) {
+        let total = format_count(run.total_executions as u64);
+        let mut row: [String; 7] = Default::default();
+        row[0] = "  …".to_owned();
+        row[6] = format!("more of its {total} executions may have a problem");
+        rows.push(row);
+    }
+    rows
 }
 
 pub(super) fn causes(out: &mut impl Write, runs: &[Run]) -> io::Result<()> {
@@ -164,6 +195,10 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     if let Some(seen) = run.next.seen {
         writeln!(out, "{seen}.")?;
     }
+    if !run.executions.is_empty() {
+        writeln!(out)?;
+        write_executions(out, run, zone)?;
+    }
     if !report.tasks.is_empty() {
         writeln!(out, "\nTasks:")?;
         report.tasks.iter().try_for_each(|task| writeln!(out, "    {}", printable(&task.to_string())))?;
@@ -183,6 +218,52 @@ fn write_text(out: &mut impl Write, text: &str) -> io::Result<()> {
         lines.splice(middle, [note]);
     }
     lines.iter().try_for_each(|line| writeln!(out, "    {line}"))
+}
+
+fn write_executions(out: &mut impl Write, run: &Run, zone: Zone) -> io::Result<()> {
+    let rows = run.executions.iter().map(|execution| {
+        [
+            execution_name(execution),
+            execution_status(execution),
+            or_dash(execution.category),
+            format_millis(execution.first.0, zone),
+            execution_duration(execution),
+            or_dash(execution.exit_code),
+            printable(&execution.cause),
+        ]
+    });
+
+    let header = ["EXECUTION", "STATUS", "CATEGORY", "START", "DURATION", "EXIT", "CAUSE"];
+    write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Left, Left, Right, Right, Left])?;
+    if run.executions.len() < run.total_executions {
+        let shown = format_count(run.executions.len() as u64);
+        let total = format_count(run.total_executions as u64);
+        writeln!(
+            out,
+            "{shown} of {total} executions are shown: those with a problem first, then the newest."
+        )?;
+    }
+    Ok(())
+}
+
+fn execution_name(execution: &ExecutionSummary) -> String {
+    let ExecutionSummary { name, job, command_id, attempt, .. } = execution;
+    let identity = if command_id.is_empty() { format!("job {job}") } else { command_id.clone() };
+    let attempt =
+        if *attempt == 0 { String::new() } else { format!(", attempt {}", u64::from(*attempt) + 1) };
+    printable(format!("{name} {identity}{attempt}").trim_start())
+}
+
+fn execution_status(execution: &ExecutionSummary) -> String {
+    format!("{}{}", execution.status, if execution.is_retried { ", retried" } else { "" })
+}
+
+fn execution_duration(execution: &ExecutionSummary) -> String {
+    // One that goes on reports only every few minutes, so `last` does not give its duration.
+    let is_open =
+        matches!(execution.status, Status::Waiting | Status::Running | Status::Stalled | Status::Lost)
+            && execution.exit_code.is_none();
+    or_dash((!is_open).then(|| format_duration(execution.last.0.since(execution.first.0).as_secs_f64())))
 }
 
 fn write_workers(out: &mut impl Write, workers: &[Worker], zone: Zone) -> io::Result<()> {
