@@ -18,7 +18,7 @@ use skald_model::{TimeRange, Timestamp};
 
 use self::id::{IncidentId, IncidentKind};
 pub use self::retries::CRASH_LOOP;
-use self::retries::{SHUTDOWN_TIME, is_in_loop};
+use self::retries::SHUTDOWN_TIME;
 use self::unit::{Blame, Execution};
 use self::verdict::{Problem, Verdict};
 use crate::events::platform::describe_stop;
@@ -111,7 +111,9 @@ impl Executions {
         assert_eq!(statuses.len(), self.all.len(), "each execution has a status");
         let verdict = |(own, status): (&Execution, &Status)| Verdict {
             execution: own.id,
-            job: own.stands_for_job.then(|| own.job.map(|job| self.all[job].id)).flatten(),
+            delegate: self.delegate(own),
+            command: Verdict::hash_command(&own.report.command_id),
+            is_open: own.is_open(),
             times: own.times(),
             observed: own.launches.iter().map(|launch| launch.last_seen).fold(own.last, Timestamp::max),
             status: *status,
@@ -120,6 +122,14 @@ impl Executions {
             may_be_retried: own.may_be_retried() && self.observed.since(own.last) <= RETRY_GRACE,
         };
         self.all.iter().zip(statuses).map(verdict).collect()
+    }
+
+    fn delegate(&self, execution: &Execution) -> Option<usize> {
+        match execution.blame {
+            Blame::Job(job) => self.delegate(&self.all[job]).or(Some(job)),
+            Blame::Command(command) => Some(command),
+            Blame::Own | Blame::Retried | Blame::Loop { .. } => None,
+        }
     }
 }
 
@@ -133,7 +143,7 @@ fn problem(run: &str, execution: &Execution, status: Status) -> Option<Problem> 
         Blame::Loop { streak, period } => {
             Some(Problem { id: IncidentId::new(run, kind, streak, period), kind, is_shared: true })
         }
-        Blame::Retried | Blame::Job | Blame::Command => None,
+        Blame::Retried | Blame::Job(_) | Blame::Command(_) => None,
     }
 }
 
@@ -160,7 +170,7 @@ fn share_with_jobs(all: &mut [Execution]) {
 
         if own.report.state == State::Failed && own.report.reason == TERMINATED {
             // The script may have sent that signal.
-            own.blame = Blame::Job;
+            own.blame = Blame::Job(job);
         } else if own.report.state == State::Failed && own.latest_retry.is_none() {
             let last = last_failures.entry(job).or_insert((own.last, index));
             *last = (own.last, index).max(*last);
@@ -171,8 +181,7 @@ fn share_with_jobs(all: &mut [Execution]) {
         let is_own_stop =
             describe_stop(&all[job].report).is_some() && !is_stopped_with(&all[job], &all[command]);
         if all[job].report.state == State::Failed && !is_own_stop {
-            all[job].blame = Blame::Command;
-            all[command].stands_for_job = !is_in_loop(&all[command]);
+            all[job].blame = Blame::Command(command);
         }
     }
 }

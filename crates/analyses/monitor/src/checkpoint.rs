@@ -7,6 +7,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
 use skald_model::{Error, Result, TenantId};
+use skald_removal::EventLabels;
 use skald_runs::events::Progress;
 use skald_storage::layout::Content;
 
@@ -22,6 +23,7 @@ pub(crate) struct Checkpoint {
     #[serde(flatten)]
     pub(crate) backlogs: Backlogs,
     pub(crate) has_events: bool,
+    pub(crate) event_labels: Option<EventLabels>,
     pub(crate) runs: Vec<Tracker>,
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct Recorded {
     /// Whether that event has been erased.
     pub(crate) is_erased: bool,
     execution: ExecutionId,
+    /// See [`Verdict::command`].
+    command: Option<u64>,
     /// See [`Incident::times`].
     first: Timestamp,
     last: Timestamp,
@@ -77,18 +79,22 @@ impl Incidents {
         for (index, verdict) in verdicts.iter().enumerate() {
             by_name.entry(verdict.execution.name()).or_default().push(index);
         }
-        let jobs =
-            BTreeMap::from_iter(verdicts.iter().zip(0..).filter_map(|(own, index)| Some((own.job?, index))));
 
         let mut matching = Matching { verdicts: Vec::new(), incidents: vec![None; verdicts.len()] };
         for (position, recorded) in self.0.iter().enumerate() {
             let namesakes = by_name.get(&recorded.execution.name()).into_iter().flatten().copied();
             let mut own = recorded.nearest(namesakes, verdicts);
             if recorded.kind == IncidentKind::Failed {
-                own = own.map(|index| jobs.get(&verdicts[index].execution).copied().unwrap_or(index));
+                own = own.map(|index| verdicts[index].delegate.unwrap_or(index));
             }
             matching.verdicts.push(own);
-            if let Some(index) = own.filter(|index| recorded.stands_for(&verdicts[*index])) {
+            // Lines alone can show the problems of several commands.
+            let is_same =
+                |verdict: &Verdict| recorded.command.zip(verdict.command).is_none_or(|(a, b)| a == b);
+            if let Some(index) = own.filter(|index| {
+                recorded.stands_for(&verdicts[*index])
+                    && (!recorded.is_inferred() || is_same(&verdicts[*index]))
+            }) {
                 matching.incidents[index] = Some(position);
             }
         }
@@ -103,23 +109,31 @@ impl Incidents {
         matching
     }
 
-    /// Gives each incident that was inferred from lines to the execution whose reports have since shown the same problem.
+    /// Gives each incident that was inferred from lines to the execution that has logged them, once its reports have arrived.
     fn adopt_inferred(&self, verdicts: &[Verdict], matching: &mut Matching) {
-        for (position, recorded) in self.0.iter().enumerate() {
-            if recorded.execution != ExecutionId::INFERRED || matching.verdicts[position].is_some() {
-                continue;
-            }
-            let has_cause = |(index, verdict): (usize, &Verdict)| {
-                let start =
-                    if index == 0 { Timestamp::MIN } else { verdict.times.start.minus(MAX_LINE_OFFSET) };
-                matching.incidents[index].is_none()
-                    && recorded.stands_for(verdict)
-                    && TimeRange::new(start, verdict.times.end.plus(MAX_LINE_OFFSET))
-                        .overlaps(recorded.first, recorded.last)
+        for (position, recorded) in self.0.iter().enumerate().filter(|(_, recorded)| recorded.is_inferred()) {
+            let is_reported = |index: &usize| verdicts[*index].execution != ExecutionId::INFERRED;
+            let is_free = |index: &usize| {
+                matching.incidents[*index].is_none() && recorded.stands_for(&verdicts[*index])
             };
-            if let Some(index) = verdicts.iter().enumerate().position(has_cause) {
-                matching.verdicts[position] = Some(index);
-                matching.incidents[index] = Some(position);
+            let mut authors = (0..verdicts.len())
+                .filter(is_reported)
+                .filter(|index| recorded.is_logged_by(&verdicts[*index], *index == 0));
+            // Only a command is known to be the author even if it has no such problem.
+            let author = authors
+                .clone()
+                .find(is_free)
+                .or_else(|| authors.next().filter(|_| recorded.command.is_some()));
+
+            let Some(index) = author else { continue };
+            if let Some(earlier) = matching.verdicts[position].replace(index) {
+                matching.incidents[earlier].take_if(|own| *own == position);
+            }
+            let index =
+                verdicts[index].delegate.filter(|_| recorded.kind == IncidentKind::Failed).unwrap_or(index);
+            matching.verdicts[position] = Some(index);
+            if recorded.stands_for(&verdicts[index]) {
+                matching.incidents[index].get_or_insert(position);
             }
         }
     }
@@ -147,6 +161,7 @@ impl Incidents {
             stamp,
             is_erased: false,
             execution: verdict.execution,
+            command: verdict.command,
             first: times.start,
             last: times.end - 1,
             opened_at: stamp.time,
@@ -218,6 +233,7 @@ impl Recorded {
             stamp: Stamp::from_event(event),
             is_erased: false,
             execution: event.execution.map_or(ExecutionId::INFERRED, ExecutionId::first_launch),
+            command: Verdict::hash_command(&event.run.command_id),
             first: incident.times.start,
             last: incident.times.end - 1,
             opened_at: incident.opened_at,
@@ -238,6 +254,14 @@ impl Recorded {
         let is_same = self.execution == ExecutionId::INFERRED
             || overlap(&nearest) >= -(MAX_LINE_OFFSET.as_nanos() as i64);
         is_same.then_some(nearest)
+    }
+
+    /// Returns `true` if its cause may be a line of the execution of `verdict`. No execution precedes the one that `is_first`.
+    fn is_logged_by(&self, verdict: &Verdict, is_first: bool) -> bool {
+        let start = if is_first { Timestamp::MIN } else { verdict.times.start.minus(MAX_LINE_OFFSET) };
+        let end = if verdict.is_open { Timestamp::MAX } else { verdict.times.end.plus(MAX_LINE_OFFSET) };
+        (self.command.is_none() || self.command == verdict.command)
+            && TimeRange::new(start, end).overlaps(self.first, self.last)
     }
 
     /// Returns `true` if it is the incident of the problem in `verdict`. One that is over can happen again, unless it was a retry that

@@ -3,13 +3,12 @@
 //! The stored events are *recalled* only if the record may be behind them, or they may have been erased: for a run that the monitor does
 //! not remember, after a restart or a failed write, and after a delete request for its streams.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use skald_diagnosis::{ExecutionId, Status, Verdict};
-use skald_model::labels::SHARD_LABEL;
 use skald_model::time::SECOND;
-use skald_model::{Labels, TimeRange, Timestamp, events};
+use skald_model::{TimeRange, Timestamp};
 use skald_runs::RunKey;
 use skald_runs::events::RunEvent;
 use skald_runs::watch::Known;
@@ -20,7 +19,6 @@ use crate::lifecycle::{Milestone, Phase};
 
 /// The memory of an entry in one of its maps.
 const ENTRY_BYTES: usize = 64;
-const SERVICE_NAME: &str = "service_name";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,8 +30,6 @@ pub(crate) struct Record {
     pub(crate) incidents: Incidents,
     /// Release 0.4 has told of the executions that had ended by this time.
     pub(crate) told_until: Timestamp,
-    /// The labels that its events are known to have had.
-    streams: BTreeSet<StreamHash>,
     /// See [`Examination::has_open_executions`](skald_runs::watch::Examination::has_open_executions).
     pub(crate) has_open_executions: bool,
     /// Whether it is known to agree with the stored events.
@@ -47,23 +43,9 @@ pub(crate) struct Record {
     pub(crate) waiting: BTreeMap<ExecutionId, Timestamp>,
 }
 
-/// Stands for the labels of a stream of events, apart from the reserved ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct StreamHash(u64);
-
 /// Returns the key of the record of a run or trial within its tracker.
 pub(crate) fn record_key(run: &RunKey) -> u64 {
     xxh3_64(run.run.as_bytes())
-}
-
-impl StreamHash {
-    pub(crate) fn new(labels: &Labels) -> Self {
-        // The distributor may add these.
-        let is_own = |(name, _): &(&str, &str)| {
-            !events::is_reserved(name) && ![SERVICE_NAME, SHARD_LABEL].contains(name)
-        };
-        Self(xxh3_64(Labels::from_pairs(labels.iter().filter(is_own)).packed()))
-    }
 }
 
 impl Record {
@@ -119,22 +101,12 @@ impl Record {
         self.reviewed.retain(|_, (own, _)| !own.overlaps(start, times.end));
     }
 
-    /// Notes that events with `labels` have been stored.
-    pub(crate) fn add_labels(&mut self, labels: &Labels) {
-        self.streams.insert(StreamHash::new(labels));
-    }
-
-    /// Returns the times of its newest events, if those may be in one of `streams`. They draw on all that the earlier ones do.
-    pub(crate) fn newest_events(
-        &self,
-        streams: Option<&BTreeSet<StreamHash>>,
-    ) -> impl Iterator<Item = Timestamp> {
-        let is_affected =
-            streams.is_none_or(|streams| self.streams.is_empty() || !self.streams.is_disjoint(streams));
+    /// Returns the times of its newest events. They draw on all that the earlier ones do.
+    pub(crate) fn newest_events(&self) -> impl Iterator<Item = Timestamp> {
         let latest = self.latest.map(|latest| latest.stamp.time);
         let aside =
             self.incidents.0.iter().map(|own| own.stamp.time).max().filter(|time| Some(*time) > latest);
-        latest.into_iter().chain(aside).filter(move |_| is_affected)
+        latest.into_iter().chain(aside)
     }
 
     /// Has its events recalled, and its executions diagnosed again.
@@ -146,7 +118,7 @@ impl Record {
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + size_of::<Recorded>() * self.incidents.0.len()
-            + ENTRY_BYTES * (self.reviewed.len() + self.waiting.len() + self.streams.len())
+            + ENTRY_BYTES * (self.reviewed.len() + self.waiting.len())
     }
 
     /// Frees the memory of the incidents, which the next examination then recalls.

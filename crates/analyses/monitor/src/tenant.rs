@@ -14,6 +14,7 @@ use skald_analysis::Analyzer;
 use skald_diagnosis::identity::{Identity, run_file};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, Timestamp, events};
+use skald_removal::EventLabels;
 use skald_rpc::ingester::{Arrivals, StreamArrival};
 use skald_runs::events::Progress;
 use skald_runs::{Locator, RunKey};
@@ -70,6 +71,8 @@ pub(crate) struct Tenant {
     /// The cursor from which arrivals must be looked up in the table.
     missed_since: Option<Timestamp>,
     has_events: bool,
+    /// `None` if events were written before their labels were noted.
+    event_labels: Option<EventLabels>,
     searches: Searches,
     /// When a delete request that is too new to act on will be old enough.
     deletes_due_at: Timestamp,
@@ -118,6 +121,7 @@ impl Tenant {
             searched_until: 0,
             missed_since: None,
             has_events: false,
+            event_labels: None,
             searches: Searches::default(),
             deletes_due_at: Timestamp::MAX,
             trouble: Trouble::default(),
@@ -359,6 +363,7 @@ impl Tenant {
             progress,
             backlogs: self.searches.unsearched(&self.backlogs),
             has_events: self.has_events,
+            event_labels: self.event_labels.clone(),
             runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
         };
         if !self.checkpoints.save(&**self.context.services.catalog.store(), &checkpoint).await? {

@@ -168,6 +168,11 @@ impl Examination {
                 self.verdicts[decisive].observed = self.locator.last;
             }
         } else {
+            // Its reports may be yet to arrive.
+            let Description { run, command, .. } = &mut self.description;
+            if run.is_incident() {
+                run.command_id.clone_from(command);
+            }
             self.decisive = self.verdicts.len();
             self.verdicts.push(self.infer(&name, survey.is_none()));
         }
@@ -185,7 +190,9 @@ impl Examination {
         };
         Verdict {
             execution,
-            job: None,
+            delegate: None,
+            command: Verdict::hash_command(&run.command_id),
+            is_open: false,
             times: self.locator.times(),
             observed: self.locator.last,
             status: run.status,

@@ -68,7 +68,7 @@ pub use delete_filter::{DeleteFilter, Entry};
 pub use expiry::has_expired_stream;
 pub use flush::FlushRules;
 pub use lists::{CompiledList, DELETE_LIST_CODEC, DeleteLists};
-pub use quotes::{list_mixed_labels, matches_logs, select_events};
+pub use quotes::{EventLabels, list_mixed_labels, matches_logs, select_events};
 pub use requests::{DeleteList, DeleteRequest};
 pub use resolve::Resolver;
 pub use rewrite::{RewriteReason, RewriteRules};

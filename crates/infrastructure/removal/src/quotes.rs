@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use skald_logql::Expr;
 use skald_model::{Labels, MatchOp, Matcher, Selector, TimeRange, events};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,6 +11,60 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAX_LISTED_VALUES: usize = 512;
 /// This many matchers of a request are looked up in that list.
 const MAX_LOOKUPS: usize = 4;
+
+/// An [`EventLabels`] keeps this many values of a label, and this many labels.
+const MAX_KNOWN: usize = 128;
+
+/// The labels of the streams that the events of a tenant draw on, as hashes. It tells which requests can erase no event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventLabels {
+    /// The values by the name. `None` if they are too many.
+    values: BTreeMap<u32, Option<BTreeSet<u32>>>,
+    /// Whether a name has found no room.
+    is_partial: bool,
+}
+
+impl EventLabels {
+    /// Notes that an event draws on `stream`. Returns `true` if that has changed anything.
+    pub fn add(&mut self, stream: &Labels) -> bool {
+        let mut has_changed = false;
+        for (name, value) in stream.iter() {
+            let key = hash(name, "");
+            if self.values.len() >= MAX_KNOWN && !self.values.contains_key(&key) {
+                has_changed |= !std::mem::replace(&mut self.is_partial, true);
+                continue;
+            }
+            let values = self.values.entry(key).or_insert_with(|| Some(BTreeSet::new()));
+            has_changed |= values.as_mut().is_some_and(|values| values.insert(hash(name, value)));
+            values.take_if(|values| values.len() > MAX_KNOWN);
+        }
+        has_changed
+    }
+
+    /// Returns `false` if a request with the log `query` erases no event of a run.
+    pub fn may_be_erased_by(&self, query: &str) -> bool {
+        let Ok(Expr::Log(log)) = skald_logql::parse(query) else { return true };
+        let may_match = |matcher: &Matcher| match self.values.get(&hash(&matcher.name, "")) {
+            Some(Some(values)) => values.contains(&hash(&matcher.name, &matcher.value)),
+            Some(None) => true,
+            None => self.is_partial,
+        };
+        !matches_logs(&log.selector) || lookups(&log.selector).all(may_match)
+    }
+}
+
+/// Returns the matchers whose values are looked up.
+fn lookups(selector: &Selector) -> impl Iterator<Item = &Matcher> {
+    let equalities = selector.matchers.iter().filter(|own| own.op == MatchOp::Equal && !own.value.is_empty());
+    equalities.filter(|matcher| can_filter(matcher)).take(MAX_LOOKUPS)
+}
+
+/// Not every name of a label can stand in a filter, and `__error__` means something else there. Without the filter, more events match,
+/// not fewer.
+fn can_filter(matcher: &Matcher) -> bool {
+    !matcher.name.starts_with("__")
+        && skald_logql::parse(&format!(r#"{{a="b"}} | ({matcher} or a="b")"#)).is_ok()
+}
 
 /// Returns the field `mixed` of an event that was derived from `streams`: a hash for each label in which they differ, and one for each
 /// of its values. A request for one pod then spares the runs of other pods.
@@ -36,7 +91,11 @@ pub fn list_mixed_labels<'a>(streams: impl IntoIterator<Item = &'a Labels> + Clo
 }
 
 fn token(name: &str, value: &str) -> String {
-    format!("#{:08x}", xxh3_64(format!("{name}={value}").as_bytes()) as u32)
+    format!("#{:08x}", hash(name, value))
+}
+
+fn hash(name: &str, value: &str) -> u32 {
+    xxh3_64(format!("{name}={value}").as_bytes()) as u32
 }
 
 /// Returns `false` if `selector` can match only streams of events.
@@ -59,19 +118,12 @@ pub fn select_events(query: &str, range: TimeRange) -> Option<String> {
     let mut selection = events::derived_selector().to_string();
     // The event of a node draws on all runs, and has none of their labels.
     let of_node = Matcher::equal(events::LABEL, events::NODE);
-    for matcher in &log.selector.matchers {
-        let filter =
-            format!(" | ({matcher} or {} or {of_node})", Matcher::equal(&matcher.name, events::MIXED));
-        // Not every name of a label can stand in a filter, and `__error__` means something else there. Without the filter, more
-        // events match, not fewer.
-        if !matcher.name.starts_with("__") && skald_logql::parse(&format!(r#"{{a="b"}}{filter}"#)).is_ok() {
-            selection += &filter;
-        }
+    for matcher in log.selector.matchers.iter().filter(|matcher| can_filter(matcher)) {
+        selection +=
+            &format!(" | ({matcher} or {} or {of_node})", Matcher::equal(&matcher.name, events::MIXED));
     }
 
-    let equalities =
-        log.selector.matchers.iter().filter(|own| own.op == MatchOp::Equal && !own.value.is_empty());
-    for (index, matcher) in equalities.take(MAX_LOOKUPS).enumerate() {
+    for (index, matcher) in lookups(&log.selector).enumerate() {
         let [name, value] = ["", &matcher.value].map(|value| token(&matcher.name, value));
         selection += &format!(
             r#" | pattern "<_>{name}<lists_{index}>" | pattern "<_>{value}<has_{index}>" | lists_{index}="" or has_{index}!="""#

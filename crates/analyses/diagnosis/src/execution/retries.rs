@@ -66,7 +66,7 @@ pub(super) fn hold_loop(all: &mut Vec<Execution>) -> Option<Timestamp> {
     start
 }
 
-pub(super) fn is_in_loop(execution: &Execution) -> bool {
+fn is_in_loop(execution: &Execution) -> bool {
     matches!(execution.blame, Blame::Loop { .. })
 }
 

@@ -29,8 +29,6 @@ pub struct Execution {
     pub(super) blame: Blame,
     /// The position of the platform's job in which it is a command.
     pub(super) job: Option<usize>,
-    /// Whether its failure is also that of its job.
-    pub(super) stands_for_job: bool,
     /// Whether another job has taken the run over.
     pub(super) is_superseded: bool,
     /// Whether it is known to be over, even if it has not said so.
@@ -48,10 +46,10 @@ pub(super) enum Blame {
         streak: u64,
         period: i64,
     },
-    /// That of the job around it, if that fails.
-    Job,
-    /// That of one of its commands.
-    Command,
+    /// That of the job at this position, if that fails.
+    Job(usize),
+    /// That of the command at this position.
+    Command(usize),
 }
 
 /// Returns the executions in the order of their starts.
@@ -161,7 +159,6 @@ impl Execution {
             attempt,
             blame: Blame::Own,
             job: None,
-            stands_for_job: false,
             is_superseded: false,
             is_cut_off: false,
         }

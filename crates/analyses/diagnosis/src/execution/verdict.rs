@@ -10,8 +10,13 @@ use crate::outcome::finding::Status;
 pub struct Verdict {
     /// The execution.
     pub execution: ExecutionId,
-    /// The job around it, if that has failed with it. The two are one incident, whichever is reported first.
-    pub job: Option<ExecutionId>,
+    /// The position of the verdict that stands for its failure: that on the job around a terminated command, or on the command with which
+    /// a job has failed. The two are one incident, whichever is reported first.
+    pub delegate: Option<usize>,
+    /// The [hash](Self::hash_command) of its command.
+    pub command: Option<u64>,
+    /// Whether it may still be waiting or running.
+    pub is_open: bool,
     /// From its start to its end, or to its last report.
     pub times: TimeRange,
     /// The time of the newest entry that is known to be about it.
@@ -35,4 +40,11 @@ pub struct Problem {
     pub kind: IncidentKind,
     /// Whether other executions can have the same incident, as those of a crash loop do.
     pub is_shared: bool,
+}
+
+impl Verdict {
+    /// Returns a hash of a `command_id`, unless that is empty.
+    pub fn hash_command(id: &str) -> Option<u64> {
+        (!id.is_empty()).then(|| xxhash_rust::xxh3::xxh3_64(id.as_bytes()))
+    }
 }

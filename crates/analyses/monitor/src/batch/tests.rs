@@ -54,7 +54,9 @@ impl Store {
         examination.observed = run.platform.as_ref().and(Some(now));
         examination.verdicts.push(Verdict {
             execution,
-            job: None,
+            delegate: None,
+            command: None,
+            is_open: false,
             times: TimeRange::inclusive(START, run.last.0),
             observed: run.last.0,
             status: run.status,

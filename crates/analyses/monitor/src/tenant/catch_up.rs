@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange, Timestamp};
+use skald_removal::EventLabels;
 use skald_runs::events::Progress;
 
 use super::Tenant;
@@ -21,7 +22,7 @@ impl Tenant {
             Some(checkpoint) => checkpoint,
             None => self.first_checkpoint(now).await?,
         };
-        let Checkpoint { mut progress, backlogs, has_events, runs } = checkpoint;
+        let Checkpoint { mut progress, backlogs, has_events, event_labels, runs } = checkpoint;
 
         // A monitor that was stopped before its first checkpoint leaves only the tenant's blocks.
         if has_events || !progress.backlog.is_empty() {
@@ -46,6 +47,7 @@ impl Tenant {
         self.missed_since = Some(progress.seen_until);
         self.searched_until = now;
         self.has_events = has_events;
+        self.event_labels = event_labels;
         self.progress = Some(progress);
         Ok(())
     }
@@ -58,7 +60,10 @@ impl Tenant {
 
         let progress =
             Progress { seen_until: now.minus(MAX_LATENESS), history_start, deletes_until: now, backlog };
-        Ok(Checkpoint { progress, ..Checkpoint::default() })
+        // Events can outlast the checkpoint, as in a restored backup.
+        let has_progress = Progress::load(&self.analyzer()?, now).await?.is_some();
+        let event_labels = (!has_progress).then(EventLabels::default);
+        Ok(Checkpoint { progress, event_labels, ..Checkpoint::default() })
     }
 
     /// Adds the times of the blocks that have received entries since `cursor` to the backlogs.

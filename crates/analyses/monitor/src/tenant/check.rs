@@ -16,7 +16,7 @@ use super::Tenant;
 use crate::batch::{Batch, Draft, Need};
 use crate::lifecycle::Phase;
 use crate::news::Novelty;
-use crate::record::{Record, record_key};
+use crate::record::record_key;
 use crate::tracker::Tracker;
 use crate::writer::Entry;
 
@@ -44,7 +44,7 @@ struct Check<'a> {
     examination: &'a Examination,
     has_peers: bool,
     batch: Batch<'a>,
-    /// Becomes [`Record::waiting`].
+    /// Becomes [`Record::waiting`](crate::record::Record::waiting).
     waiting: BTreeMap<ExecutionId, Timestamp>,
     rest: Rest,
     now: Timestamp,
@@ -101,7 +101,7 @@ impl Tenant {
             Box::pin(check.run()).await?;
             let Check { batch: Batch { mut record, drafts, .. }, waiting, rest: own, .. } = check;
             record.waiting = waiting;
-            self.write_events(&analyzer, &examination, &drafts, &mut record).await?;
+            self.write_events(&analyzer, &examination, &drafts).await?;
 
             if own.held_until.is_some() || !record.has_ended() {
                 since = since.min(examination.locator.first);
@@ -150,12 +150,17 @@ impl Tenant {
         analyzer: &Analyzer,
         examination: &Examination,
         drafts: &[Draft],
-        record: &mut Record,
     ) -> Result<()> {
         if drafts.is_empty() {
             return Ok(());
         }
         let streams = examination.streams(analyzer).await?;
+        let mut has_new_label = false;
+        if let Some(known) = &mut self.event_labels {
+            for stream in &streams {
+                has_new_label |= known.add(stream);
+            }
+        }
         let shared = events::shared_labels(&streams);
         let mixed = skald_removal::list_mixed_labels(&streams);
         let entries =
@@ -166,14 +171,13 @@ impl Tenant {
         (self.context.services.on_runs)(&self.id);
         // If a delete request erases an incident, only the checkpoint knows that a correction is owed.
         let has_incident = drafts.iter().any(|draft| draft.event.is_incident());
-        self.request_save(if has_incident {
+        self.request_save(if has_incident || has_new_label {
             Duration::ZERO
         } else {
             self.context.interval * super::SAVE_AFTER_EVENT
         });
         result?;
 
-        record.add_labels(&shared);
         for Draft { event, .. } in drafts {
             self.nodes.add(event, self.now());
             self.context.metrics.events.with_label_values(&[event.kind.to_string()]).inc();

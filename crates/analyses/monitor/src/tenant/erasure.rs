@@ -6,18 +6,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skald_analysis::{Analyzer, Selection};
-use skald_logql::Expr;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Kind, MatchOp, Matcher, Result, Selector, TimeRange, Timestamp, events};
-use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
+use skald_model::{Direction, Kind, Result, TimeRange, Timestamp, events};
+use skald_rpc::deletes::{DeleteStatus, NewDeleteRequest};
 use skald_runs::MAX_REACH;
 use skald_runs::events::{EventReader, Kinds};
 
 use super::Tenant;
 use crate::Novelty;
 use crate::health::Trouble;
-use crate::news::MAX_LATENESS;
-use crate::record::{Record, StreamHash, record_key};
+use crate::record::{Record, record_key};
 
 /// A delete request takes effect within this time of its creation.
 pub(super) const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
@@ -60,9 +58,10 @@ impl Tenant {
             tokio::time::sleep(MAX_DELETE_DELAY).await;
         }
 
-        for request in &requests {
-            self.have_rewritten(&analyzer, request).await?;
-        }
+        requests.retain(|request| {
+            self.event_labels.as_ref().is_none_or(|own| own.may_be_erased_by(&request.query))
+        });
+        self.have_rewritten(&analyzer, &requests).await?;
         self.nodes.note_delete();
         if let Some(progress) = &mut self.progress {
             progress.deletes_until = newest;
@@ -100,25 +99,16 @@ impl Tenant {
         }
     }
 
-    /// Has the runs examined whose events `request` may have erased.
-    async fn have_rewritten(&mut self, analyzer: &Analyzer, request: &DeleteStatus) -> Result<()> {
+    /// Has the runs examined whose events `requests` have erased.
+    async fn have_rewritten(&mut self, analyzer: &Analyzer, requests: &[DeleteStatus]) -> Result<()> {
+        let Some(start) = requests.iter().map(|request| request.start).min() else { return Ok(()) };
+        // A search finds the forgotten runs that lack their end. The lines that remain of one may all precede the request.
         let now = self.now();
-        let streams = self.affected_streams(analyzer, request).await;
-        let streams = self.unless_permanent(streams, "find erased events")?.flatten();
+        let start = start.minus(events::MAX_LEAD).max(now.minus(MAX_HISTORY));
+        self.backlogs.get_mut(Novelty::History).add(TimeRange::new(start, now));
 
-        // The lines that remain of a run may all precede the request.
-        let everything = TimeRange::new(request.start.minus(events::MAX_LEAD), now);
-        let ranges =
-            streams.as_ref().map_or(vec![everything], |streams| streams.iter().map(|own| own.1).collect());
-        for range in ranges {
-            self.backlogs
-                .get_mut(Novelty::History)
-                .add(range.intersect(&TimeRange::new(now.minus(MAX_HISTORY), Timestamp::MAX)));
-        }
-
-        let hashes = streams.map(|streams| BTreeSet::from_iter(streams.into_iter().map(|own| own.0)));
         let records = self.watched.values().flat_map(|watch| watch.tracker.records.values());
-        let times = BTreeSet::from_iter(records.flat_map(|record| record.newest_events(hashes.as_ref())));
+        let times = BTreeSet::from_iter(records.flat_map(Record::newest_events));
         let Some((first, last)) = times.first().zip(times.last()) else { return Ok(()) };
 
         let mut stored = BTreeSet::new();
@@ -127,37 +117,12 @@ impl Tenant {
             let wanted = events.iter().filter(|event| times.contains(&event.time));
             stored.extend(wanted.map(|event| (record_key(&event.locator.key), event.time)));
         }
-        let is_erased = |key, record: &Record| {
-            record.newest_events(hashes.as_ref()).any(|time| !stored.contains(&(key, time)))
-        };
+        let is_erased =
+            |key, record: &Record| record.newest_events().any(|time| !stored.contains(&(key, time)));
         for watch in self.watched.values_mut() {
             watch.tracker.note_erasure(is_erased, now);
         }
         Ok(())
-    }
-
-    /// Returns the streams of events that `request` may reach, each with the times of its run. The index lists them until the compactor
-    /// has removed their entries. Returns `None` if that may have happened.
-    async fn affected_streams(
-        &self,
-        analyzer: &Analyzer,
-        request: &DeleteStatus,
-    ) -> Result<Option<Vec<(StreamHash, TimeRange)>>> {
-        let Ok(Expr::Log(log)) = skald_logql::parse(&request.query) else { return Ok(None) };
-        if request.progress != DeleteProgress::Received || log.selector.names_events() {
-            return Ok(None);
-        }
-
-        let selector = runs_drawing_on(&log.selector).to_string();
-        let range =
-            TimeRange::new(request.start.minus(events::MAX_LEAD + MAX_REACH), self.event_times(request).end);
-        let streams = analyzer.frontend.series(analyzer.metadata_request(range, vec![selector])).await?;
-        let streams = streams.iter().map(|stream| {
-            // The first event of a stream can follow the last line of its run.
-            let times = TimeRange::inclusive(stream.min_ts.minus(MAX_LATENESS), stream.max_ts);
-            (StreamHash::new(&stream.labels), times)
-        });
-        Ok(Some(streams.collect()))
     }
 
     /// Returns the times of all events that can draw on the entries of `request`.
@@ -166,19 +131,4 @@ impl Tenant {
         let start = request.start.minus(events::MAX_LEAD + 2 * MAX_REACH).max(0);
         TimeRange::new(start, self.now().plus(MAX_CLOCK_LEAD))
     }
-}
-
-/// Returns a selector for at least those events of runs that can draw on a stream of `selector`.
-fn runs_drawing_on(selector: &Selector) -> Selector {
-    let kinds = [events::RUN, events::RUN_STATUS].join("|");
-    let mut matchers = vec![Matcher::new(events::LABEL, MatchOp::Match, &kinds)];
-    for matcher in &selector.matchers {
-        let own = match matcher.op {
-            MatchOp::Equal => regex::escape(&matcher.value),
-            MatchOp::Match => matcher.value.to_string(),
-            MatchOp::NotEqual | MatchOp::NotMatch => continue,
-        };
-        matchers.push(Matcher::new(&matcher.name, MatchOp::Match, &format!("(?:{own})|{}", events::MIXED)));
-    }
-    Selector::new(matchers.into_iter().flatten().collect())
 }

@@ -203,6 +203,26 @@ fn selector_spares_other_runs_but_no_node() {
 }
 
 #[test]
+fn labels_of_events_rule_out_only_requests_for_other_values() {
+    let mut labels = crate::EventLabels::default();
+    for pod in 0..500 {
+        labels.add(&Labels::from_pairs([("app", "fit"), ("pod", &*pod.to_string())]));
+    }
+    for query in [
+        r#"{app="fit"}"#,
+        r#"{pod="any"}"#,
+        r#"{app=~"s.*"}"#,
+        r#"{team=""}"#,
+        r#"{__event__="run", app="x"}"#,
+    ] {
+        assert!(labels.may_be_erased_by(query), "{query}");
+    }
+    for query in [r#"{app="shop"}"#, r#"{pod="7", team="a"} |= "x""#] {
+        assert!(!labels.may_be_erased_by(query), "{query}");
+    }
+}
+
+#[test]
 fn request_for_one_pod_spares_the_runs_of_other_pods() {
     let labels = [(events::LABEL, events::RUN), ("pod", events::MIXED)];
     let erases = |pod: &str, count: usize| {
