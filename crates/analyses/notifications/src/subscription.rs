@@ -1,11 +1,10 @@
 //! A *subscription* tells a channel of occurrences: the lines or the events of runs that match a log query.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skald_logql::{Expr, canonical};
 use skald_model::{Selector, TenantId, events};
-
-use crate::outbox::Pairs;
 
 /// Which lines a subscription tells of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,8 +22,8 @@ pub struct Subscription {
     pub(crate) mode: Mode,
     pub(crate) query: String,
     pub(crate) selector: Selector,
-    pub(crate) labels: Pairs,
-    pub(crate) annotations: Pairs,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) annotations: BTreeMap<String, String>,
 }
 
 impl Mode {
@@ -37,7 +36,13 @@ impl Mode {
 impl Subscription {
     /// Creates a subscription whose notifications get those `labels` and `annotations` that are no templates. Of a metric query, only the
     /// lines that it counts matter. Returns `None` if `expr` reads no lines.
-    pub fn new(name: String, mode: Mode, expr: Expr, labels: Pairs, annotations: Pairs) -> Option<Self> {
+    pub fn new(
+        name: String,
+        mode: Mode,
+        expr: Expr,
+        labels: BTreeMap<String, String>,
+        annotations: BTreeMap<String, String>,
+    ) -> Option<Self> {
         let log = match expr {
             Expr::Log(log) => log,
             Expr::Metric(metric) => metric.ranges().next()?.log.clone(),
@@ -83,7 +88,7 @@ mod tests {
         ] {
             let expr = skald_logql::parse_with(query, Dialect::Loki).unwrap();
             let subscription =
-                Subscription::new(String::new(), Mode::All, expr, Pairs::new(), Pairs::new()).unwrap();
+                Subscription::new(String::new(), Mode::All, expr, BTreeMap::new(), BTreeMap::new()).unwrap();
             assert_eq!(
                 subscription.owner_key(&tenant),
                 is_for_runs.then(|| skald_monitor::owner_key(&tenant)),
