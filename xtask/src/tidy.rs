@@ -1,5 +1,6 @@
 //! Checks project conventions. CI also runs it as a test.
 
+mod cycles;
 mod density;
 mod dependencies;
 mod files;

@@ -18,6 +18,7 @@ const LOCAL_PATH_PREFIXES: [[&str; 2]; 5] =
 /// Checks all tracked files and all untracked files that are not ignored.
 pub(crate) fn check() -> Result<Vec<String>> {
     let mut findings = Vec::new();
+    let mut modules = super::cycles::Graph::default();
     for name in list_files()?.lines() {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(workspace::root().join(name)) else { continue };
@@ -27,6 +28,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
             findings.extend(super::links::check(name, &text));
         }
         if Path::new(name).extension().is_some_and(|extension| extension == "rs") && !is_generated(&text) {
+            modules.add(name, &text);
             findings.extend(check_length(name, &text));
             findings.extend(super::density::check(name, &text));
             findings.extend(check_ignored_tests(name, &text));
@@ -35,6 +37,8 @@ pub(crate) fn check() -> Result<Vec<String>> {
             }
         }
     }
+
+    findings.extend(modules.check());
     Ok(findings)
 }
 
