@@ -215,7 +215,10 @@ impl<'a> Batch<'a> {
         let incident = problem.map(|problem| self.account_for(*decisive, problem, description, new_stamp));
         let role = incident.map(|(_, role)| role);
 
-        let kind = match (role, change) {
+        // The further launches of a crash loop change nothing.
+        let is_same_loop = problem.is_some_and(|problem| problem.is_shared)
+            && self.previous.is_some_and(|previous| previous.phase == phase);
+        let kind = match (role, change.filter(|_| !is_same_loop)) {
             (Some(Role::Opens), Some(EventKind::Interrupted)) => EventKind::Interrupted,
             (Some(Role::Opens | Role::Restores), _) => phase.event_kind(),
             (_, Some(kind)) => kind,

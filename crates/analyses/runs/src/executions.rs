@@ -81,7 +81,11 @@ impl Survey {
         depth: Depth,
         known: &Known,
     ) -> Result<()> {
-        if self.statuses.len() > 1 {
+        // The lines of a further command may have arrived before its reports.
+        let own = &self.executions.all()[0].report.command_id;
+        let mut commands =
+            diagnoser.run.candidate.streams.iter().filter_map(|labels| labels.get(COMMAND_LABEL));
+        if self.statuses.len() > 1 || commands.any(|id| id != own) {
             self.diagnose_suspects(diagnoser, depth, known).await?;
             self.decisive = self.worst(&self.verdicts(""));
         }

@@ -210,6 +210,10 @@ impl Check<'_> {
         if is_new_problem && self.is_held(*decisive) {
             return Ok(());
         }
+        // The end of a run is its last event, unless a failure arrives later.
+        if phase.has_ended && verdicts[*decisive].problem.is_none() && self.rest.held_until.is_some() {
+            return Ok(());
+        }
         // A script that starts command after command never settles, but the incident of one of them has.
         let is_settled =
             verdicts.len() > 1 && verdicts[*decisive].problem.is_some() && phase.status == Status::Failed;

@@ -170,6 +170,8 @@ impl Ledger {
             Some(Telling::Owed) => Ok(Message::FollowUp),
             Some(Telling::Alone | Telling::Counted) => Err(Silence::AlreadyTold),
             None if first == Telling::Counted && !is_new_cause => Err(Silence::InDigest),
+            // Whoever was told of an incident hears of its cause, whatever the subscription selects.
+            None if first == Telling::Alone => Ok(Message::FollowUp),
             None => self.check_news(event, incident.opened_at).map(|()| Message::FollowUp),
         }
     }

@@ -108,7 +108,7 @@ impl<'a> Chronicle<'a> {
         if !is_true && (self.is_orderly() || !self.was_plausible(record)) {
             return Some("is a false alarm");
         }
-        if !is_true && record.is_open() {
+        if !is_true && record.is_open() && !self.is_replaced(record) {
             return Some("is not corrected, although later reports withdraw it");
         }
 
@@ -125,9 +125,7 @@ impl<'a> Chronicle<'a> {
 
         let follow_ups = record.events.iter().filter(|event| event.follow_up).count();
         let is_written_once = !self.conditions.may_repeat && self.conditions.deleted_at.is_none();
-        // The further launches of a crash loop may each have an event.
-        let is_opening = |event: &&&Event| event.kind == first.kind && event.command_id == first.command_id;
-        let openings = record.events.iter().filter(is_opening).count();
+        let openings = record.events.iter().filter(|event| event.kind == first.kind).count();
         if is_written_once && follow_ups > 1 {
             Some("has several follow-ups")
         } else if is_written_once && openings > 1 && self.is_orderly() {
@@ -135,6 +133,20 @@ impl<'a> Chronicle<'a> {
         } else {
             None
         }
+    }
+
+    /// Returns `true` if a later incident of the same command has taken its place. Nobody may then hear that the command goes on.
+    fn is_replaced(&self, record: &Record<'_>) -> bool {
+        let command = |record: &Record<'_>| {
+            let launch =
+                self.script.launches.iter().find(|launch| launch.command_id == record.last().command_id);
+            launch.map(|launch| launch.command)
+        };
+        let later =
+            self.records.iter().filter(|other| other.opened_at() > record.opened_at() && other.is_open());
+        let mut lasting =
+            later.filter(|other| self.incidents.iter().any(|incident| other.is_about(incident)));
+        lasting.any(|other| command(record).is_none() || command(other) == command(record))
     }
 
     /// Returns `true` if the entries that had arrived so far can have looked like that incident.
