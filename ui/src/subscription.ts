@@ -87,7 +87,6 @@ const RUN_FIELDS = {
   e_status: 'status',
   e_category: 'category',
   e_cause: 'cause',
-  e_follow_up: 'follow_up',
 }
 const SEARCHED_FIELDS = ['e_run', 'e_id', 'e_job', 'e_service', 'e_owner', 'e_status', 'e_category', 'e_cause']
 
@@ -112,7 +111,6 @@ export function runEventsQuery(subscription: Subscription): string {
     .map((status) => `(e_status="${status}" and e_event=~"${RUN_EVENTS[status as keyof typeof RUN_EVENTS]}")`)
   // Each failed execution gets its messages, but a count of runs must not count a run again for them.
   const isCount = !isPerOccurrence(subscription)
-  if (!isCount && statuses.includes('failed')) changes.push('(e_status="failed" and e_follow_up="true")')
   const matchers = selector.trim().slice(1, -1).trim()
   return [
     `{__event__="run"${matchers && `, ${matchers}`}}`,
