@@ -159,9 +159,10 @@ fn share_with_jobs(all: &mut [Execution]) {
     let mut last_failures = BTreeMap::new();
     for index in 0..all.len() {
         let own = &all[index];
-        let Some(&job) = jobs.get(&(own.report.id.clone(), own.attempt)).filter(|_| own.is_command()) else {
+        if !own.is_command() {
             continue;
-        };
+        }
+        let Some(&job) = jobs.get(&(own.report.id.clone(), own.attempt)) else { continue };
         let has_job_ended = all[job].report.state.is_final();
         let own = &mut all[index];
         own.job = Some(job);

@@ -153,8 +153,11 @@ impl<'a> Batch<'a> {
 
         let mut corrections = BTreeMap::<_, Vec<_>>::new();
         for (position, recorded) in self.record.incidents.0.iter_mut().enumerate() {
+            if !recorded.is_open() {
+                continue;
+            }
             let own = self.matching.verdicts[position].or(recorded.is_inferred().then_some(*decisive));
-            let Some(own) = own.filter(|_| recorded.is_open()) else { continue };
+            let Some(own) = own else { continue };
             let latest = verdicts[own].latest_retry.unwrap_or(own);
             let status = if latest == *decisive { phase.status } else { verdicts[latest].status };
             // While a command decides, the job around it has only the status of its reports.
@@ -211,14 +214,14 @@ impl<'a> Batch<'a> {
         // An erased event keeps its time, so that no rule takes it for news.
         let erased = self.record.erased.take().filter(|erased| erased.state.phase == phase);
         let new_stamp = self.stamp(novelty, locator.last);
-        let problem = self.decisive_problem(change.filter(|_| erased.is_none()));
+        let problem = self.decisive_problem(if erased.is_some() { None } else { change });
         let incident = problem.map(|problem| self.account_for(*decisive, problem, description, new_stamp));
         let role = incident.map(|(_, role)| role);
 
         // The further launches of a crash loop change nothing.
         let is_same_loop = problem.is_some_and(|problem| problem.is_shared)
             && self.previous.is_some_and(|previous| previous.phase == phase);
-        let kind = match (role, change.filter(|_| !is_same_loop)) {
+        let kind = match (role, if is_same_loop { None } else { change }) {
             (Some(Role::Opens), Some(EventKind::Interrupted)) => EventKind::Interrupted,
             (Some(Role::Opens | Role::Restores), _) => phase.event_kind(),
             (_, Some(kind)) => kind,
@@ -228,11 +231,14 @@ impl<'a> Batch<'a> {
             (_, None) => return self.keep_fresh(phase),
         };
         let is_message = matches!(role, Some(Role::Opens | Role::Explains));
-        let mut stamp = erased.filter(|_| !is_message).map_or(new_stamp, |erased| erased.stamp);
+        let mut stamp = match erased {
+            Some(erased) if !is_message => erased.stamp,
+            _ => new_stamp,
+        };
         stamp.time = stamp.time.max(self.after_latest());
 
         let mut draft = self.draft(kind, verdict, description, phase.status, stamp);
-        let earlier = erased.or(self.record.latest.filter(|_| kind != EventKind::Ended));
+        let earlier = if kind == EventKind::Ended { erased } else { erased.or(self.record.latest) };
         if !self.examination.is_reported && phase.has_ended {
             // Each end of an inferred run is that of another launch.
             let own = verdict.execution.relaunched(locator.last.div_euclid(SECOND));
@@ -299,8 +305,9 @@ impl<'a> Batch<'a> {
                 self.draft(EventKind::Ongoing, &verdicts[*decisive], description, phase.status, stamp);
             let recorded =
                 self.matching.incidents[*decisive].map(|position| self.record.incidents.0[position]);
-            draft.event.incident =
-                recorded.filter(|_| verdicts[*decisive].problem.is_some()).map(|own| own.to_incident(false));
+            if verdicts[*decisive].problem.is_some() {
+                draft.event.incident = recorded.map(|own| own.to_incident(false));
+            }
             self.push(draft, Novelty::News);
         }
     }

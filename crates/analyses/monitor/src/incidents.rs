@@ -83,10 +83,7 @@ impl Incidents {
         let mut matching = Matching { verdicts: Vec::new(), incidents: vec![None; verdicts.len()] };
         for (position, recorded) in self.0.iter().enumerate() {
             let namesakes = by_name.get(&recorded.execution.name()).into_iter().flatten().copied();
-            let mut own = recorded.nearest(namesakes, verdicts);
-            if recorded.kind == IncidentKind::Failed {
-                own = own.map(|index| verdicts[index].delegate.unwrap_or(index));
-            }
+            let own = recorded.nearest(namesakes, verdicts).map(|index| recorded.bearer(index, verdicts));
             matching.verdicts.push(own);
             // Lines alone can show the problems of several commands.
             let is_same =
@@ -120,17 +117,13 @@ impl Incidents {
                 .filter(is_reported)
                 .filter(|index| recorded.is_logged_by(&verdicts[*index], *index == 0));
             // Only a command is known to be the author even if it has no such problem.
-            let author = authors
-                .clone()
-                .find(is_free)
-                .or_else(|| authors.next().filter(|_| recorded.command.is_some()));
+            let author = authors.clone().find(is_free).or_else(|| recorded.command.and(authors.next()));
 
             let Some(index) = author else { continue };
             if let Some(earlier) = matching.verdicts[position].replace(index) {
                 matching.incidents[earlier].take_if(|own| *own == position);
             }
-            let index =
-                verdicts[index].delegate.filter(|_| recorded.kind == IncidentKind::Failed).unwrap_or(index);
+            let index = recorded.bearer(index, verdicts);
             matching.verdicts[position] = Some(index);
             if recorded.stands_for(&verdicts[index]) {
                 matching.incidents[index].get_or_insert(position);
@@ -254,6 +247,11 @@ impl Recorded {
         let is_same = self.execution == ExecutionId::INFERRED
             || overlap(&nearest) >= -(MAX_LINE_OFFSET.as_nanos() as i64);
         is_same.then_some(nearest)
+    }
+
+    /// Returns the verdict that stands for it, given the `index` of that on its execution.
+    fn bearer(&self, index: usize, verdicts: &[Verdict]) -> usize {
+        if self.kind == IncidentKind::Failed { verdicts[index].delegate.unwrap_or(index) } else { index }
     }
 
     /// Returns `true` if its cause may be a line of the execution of `verdict`. No execution precedes the one that `is_first`.

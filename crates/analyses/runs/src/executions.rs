@@ -105,7 +105,7 @@ impl Survey {
         let mut suspects = self.suspects(diagnoser, known).await?;
         suspects.retain(|index| {
             let own = &executions.all()[*index];
-            let status = known.statuses.get(&own.id).filter(|_| !own.is_open());
+            let status = if own.is_open() { None } else { known.statuses.get(&own.id) };
             self.statuses[*index] = status.copied().unwrap_or(self.statuses[*index]);
             status.is_none()
         });

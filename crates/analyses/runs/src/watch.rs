@@ -181,7 +181,7 @@ impl Examination {
     /// Returns the verdict on a run whose status no state report gives. Airflow and `sacct` can still identify its job.
     fn infer(&self, name: &str, is_whole: bool) -> Verdict {
         let run = &self.description.run;
-        let platform = run.platform.as_ref().filter(|_| is_whole);
+        let platform = if is_whole { run.platform.as_ref() } else { None };
         let execution =
             platform.map_or(ExecutionId::INFERRED, |platform| ExecutionId::new(&platform.id, "", 0));
         let problem = |kind| {
@@ -207,7 +207,7 @@ impl Examination {
     /// # Errors
     /// See [`Analyzer::summarize`].
     pub async fn describe(&self, index: usize) -> Result<Description> {
-        let source = self.source.as_deref().filter(|_| index != self.decisive);
+        let source = if index == self.decisive { None } else { self.source.as_deref() };
         let Some(Source { diagnoser, survey: Some(survey) }) = source else {
             return Ok(self.description.clone());
         };

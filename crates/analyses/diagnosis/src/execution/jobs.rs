@@ -20,7 +20,7 @@ pub(super) fn mark_superseded(all: &mut [Execution], until: Option<Timestamp>) -
             let start =
                 newest.flat_map(|own| &own.launches).map(|own| own.beginning().min(own.first_seen)).min();
             let has_others = all.iter().any(|execution| execution.is_superseded && has_whole(execution));
-            start.filter(|_| has_others)
+            if has_others { start } else { None }
         }
         None => {
             let position = last_takeover(all, until.unwrap_or(Timestamp::MAX))?;

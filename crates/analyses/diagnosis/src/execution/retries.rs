@@ -149,7 +149,7 @@ fn link_command(all: &mut [Execution], position: usize, starts: &Starts, observe
         launch.is_repeated = is_same_attempt && (is_retried || !later.is_empty());
     }
 
-    if let Some(((start, _), (_, latest))) = next.zip(latest).filter(|_| is_retried) {
+    if is_retried && let Some(((start, _), (_, latest))) = next.zip(latest) {
         own.latest_retry = Some(*latest);
         if !is_in_loop(own) && (start.since(own.last) <= GRACE || !own.report.state.is_final()) {
             own.blame = Blame::Retried;

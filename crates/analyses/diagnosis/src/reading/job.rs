@@ -295,7 +295,7 @@ impl Commands {
                 *end = launch.reported_at.max(*end);
             }
             if launch.is_repeated && *state == State::Failed && is_current {
-                failures.insert((command_id, launch.start().filter(|_| !has_peers)));
+                failures.insert((command_id, if *has_peers { None } else { launch.start() }));
             }
         }
         Self { commands, retried, retries: failures.len() }

@@ -196,7 +196,10 @@ impl Launch {
 
     /// Returns when it has ended, or else when it was last reported. A late or repeated report does not move an end.
     pub(crate) fn end(&self) -> Timestamp {
-        let Some(reported) = self.over_since.filter(|_| self.is_over()) else { return self.last_seen };
+        if !self.is_over() {
+            return self.last_seen;
+        }
+        let reported = self.over_since.expect("a report has said that it is over");
         let stated = self.report.end_second.map(|second| second.saturating_mul(SECOND));
         stated.filter(|stated| reported.saturating_sub(*stated) >= SECOND).unwrap_or(reported)
     }

@@ -307,7 +307,10 @@ impl Check<'_> {
 
     /// Returns from when on a silence is not that of agents which have yet to reconnect.
     fn reconnected_at(&self) -> Timestamp {
-        let resumed_at = self.tenant.resumed_at.filter(|_| self.tracker.novelty() != Novelty::History);
+        if self.tracker.novelty() == Novelty::History {
+            return 0;
+        }
+        let resumed_at = self.tenant.resumed_at;
         resumed_at.map_or(0, |time| time.plus(self.tenant.context.interval * RECONNECTION))
     }
 

@@ -44,7 +44,10 @@ pub(crate) async fn executions(
     while !pager.is_done() {
         let page = pager.next(if recent > 0 { recent.min(PAGE_REPORTS) } else { PAGE_REPORTS }).await?;
         // An old repetition tells nothing that the later ones and the changes do not.
-        if let Some(oldest) = page.last().filter(|_| !pager.is_done() && (1..=page.len()).contains(&recent)) {
+        if !pager.is_done()
+            && (1..=page.len()).contains(&recent)
+            && let Some(oldest) = page.last()
+        {
             let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
             changes.range.end = oldest.timestamp.saturating_add(1);
             pager = Pager::new(analyzer, changes, Direction::Backward);

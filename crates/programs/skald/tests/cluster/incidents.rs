@@ -30,7 +30,7 @@ fn fail_runs(server: &Server, round: usize) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "a load test of three servers"]
+#[ignore = "needs three servers and two minutes, because it is a load test"]
 fn failed_runs_of_ten_tenants_are_told_once_through_a_rolling_restart() {
     let cluster = Cluster::new();
     let webhook = Webhook::start();

@@ -94,7 +94,7 @@ impl Verdict<'_> {
     fn chronicles<'a>(&'a self, written: &'a [Event]) -> Vec<Chronicle<'a>> {
         let chronicle = |script: &'a Script| {
             // Only the first tenant gets delete requests.
-            let deleted_at = self.conditions.deleted_at.filter(|_| script.tenant == self.tenants[0]);
+            let deleted_at = if script.tenant == self.tenants[0] { self.conditions.deleted_at } else { None };
             Chronicle::new(script, written, Conditions { deleted_at, ..self.conditions })
         };
         self.scripts.iter().map(chronicle).collect()

@@ -70,7 +70,9 @@ impl Rank<'_> {
             lines.push(entry(time, &format!("INFO step={step}/{STEPS} loss={loss}")));
         }
 
-        if let Some(exception) = self.launch.exception().filter(|_| self.is_culprit()) {
+        if self.is_culprit()
+            && let Some(exception) = self.launch.exception()
+        {
             let rows = [
                 "Traceback (most recent call last):",
                 r#"  File "/app/train.py", line 88, in <module>"#,

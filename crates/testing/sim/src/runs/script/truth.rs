@@ -72,7 +72,9 @@ fn command_incidents(tries: &[&Launch]) -> Vec<Incident> {
         }
 
         let own_period = Some((launch.end - tries[CRASH_LOOP - 1].end) / LOOP_PERIOD);
-        if let Some(current) = incidents.last_mut().filter(|_| period == own_period) {
+        if period == own_period
+            && let Some(current) = incidents.last_mut()
+        {
             current.command_ids.append(&mut incident.command_ids);
             current.causes.append(&mut incident.causes);
         } else {
@@ -105,7 +107,7 @@ fn job_incident(script: &Script, of_commands: &[Incident]) -> Option<Incident> {
         JobEnding::Timeout => of_commands.iter().any(|incident| script.end - incident.time <= AFTERMATH),
         JobEnding::Completed | JobEnding::Failed => !of_commands.is_empty(),
     };
-    job_failure(script).filter(|_| !is_explained)
+    if is_explained { None } else { job_failure(script) }
 }
 
 /// Returns the incident that the job would be if none of its commands had one.
