@@ -8,7 +8,6 @@ use super::url;
 use crate::support::{Server, now, poll_until};
 
 const NO_MONITOR: &str = "--set=ruler.run_monitor_interval=0s";
-const POLICIES: &str = "--set=lbac.enabled=true";
 const LITTLE_MEMORY: &str = "--set=querier.max_query_memory=3MB";
 const CRASH: [&str; 3] =
     ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: canary"];
@@ -38,17 +37,11 @@ impl Server {
         serde_json::from_str(&body).unwrap()
     }
 
-    /// Returns the number of log queries that `work` takes.
-    fn count_queries(&self, work: impl FnOnce()) -> u64 {
-        let count = || -> u64 {
-            let metrics = self.get("/metrics").1;
-            let samples = metrics
-                .lines()
-                .filter(|line| line.starts_with("loki_logql_querystats_latency_seconds_count"));
-            samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-        };
+    /// Returns how often a list of all runs reads a block.
+    fn block_reads_for_list(&self) -> usize {
+        let count = || self.metric("skald_querier_step_blocks_total") as usize;
         let before = count();
-        work();
+        self.list(&[], &[]);
         count() - before
     }
 }
@@ -103,15 +96,18 @@ fn ended_runs(start: i64) -> (Vec<Value>, usize) {
 fn a_list_from_events_equals_the_diagnosed_one() {
     let start = now() - 2 * DAY;
     let (streams, count) = ended_runs(start);
-    let (_diagnosing_dir, diagnosing) = Server::start_temp(&[NO_MONITOR, POLICIES]);
+    let (diagnosing_dir, diagnosing) = Server::start_temp(&[NO_MONITOR]);
     diagnosing.push_all(&streams);
 
     let (dir, server) = Server::start_temp(&["--set=ruler.run_monitor_interval=100ms"]);
     server.push_all(&streams);
     let ends = [("query", r#"{__event__="run"} |= `"event":"ended"`"#), ("since", "240h")];
     poll_until(|| server.export_lines(&ends).len() == count, || server.log());
-    server.kill();
-    let server = Server::start(dir.path(), &[NO_MONITOR, POLICIES]);
+    let [server, diagnosing] = [(server, &dir), (diagnosing, &diagnosing_dir)].map(|(server, dir)| {
+        server.flush();
+        server.kill();
+        Server::start(dir.path(), &[NO_MONITOR, "--set=lbac.enabled=true", "--set=auth.metrics_open=true"])
+    });
 
     let compare = |case: &str, parameters: &[(&str, &str)], headers: &[(&str, &str)]| {
         let [mut own, mut expected] = [&server, &diagnosing].map(|server| server.list(parameters, headers));
@@ -122,10 +118,10 @@ fn a_list_from_events_equals_the_diagnosed_one() {
             assert_eq!(runs[index], *expected, "{case}");
         }
     };
-    compare("all", &[], &[]);
-    let queries = server.count_queries(|| assert_eq!(server.list(&[], &[])["total_runs"], count));
-    assert!(queries <= 4, "{queries}");
+    let [few, many] = [&server, &diagnosing].map(Server::block_reads_for_list);
+    assert!(few < count && many > 2 * count, "{few} and {many}");
 
+    compare("all", &[], &[]);
     compare("limit", &[("limit", "7")], &[]);
     compare("some streams", &[("query", r#"{stream="stdout"}"#)], &[]);
     compare("some lines", &[("query", r#"{job="slurm"} |= "canary""#)], &[]);
