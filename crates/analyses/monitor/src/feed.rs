@@ -3,6 +3,8 @@
 //! Each ingester remembers its arrivals for an hour. A cursor has a position for each of them, so one that does not answer is later asked
 //! for all that it has not told. What an ingester has forgotten is in the tables, and is found by the [spans](ArrivalSpan) of the blocks.
 
+mod imports;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use skald_cluster::Topology;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, LabelPolicy, Labels, Result, Selector, TenantId, TimeRange, Timestamp};
 use skald_rpc::frontend::Requester;
-use skald_rpc::ingester::{ArrivalReport, Arrivals, StreamArrival};
+use skald_rpc::ingester::{ArrivalReport, Arrivals};
 use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::Clock;
 use skald_runtime::pool::WorkPool;
@@ -22,7 +24,7 @@ use skald_storage::table::{ArrivalKind, ArrivalSpan, Catalog};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::{Arrival, Backlog, Source};
+use crate::{Arrival, Source};
 
 /// How long an ingester has to answer. It looks back this much further, to allow for the time that the request takes to arrive.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -161,7 +163,6 @@ impl Feed {
         let asked_at = Instant::now();
         let time = self.clock.now();
         let view = self.topology.view();
-        let silence = |name: &str| Error::unavailable(format!("the ingester {name} does not answer"));
 
         let calls = view.ingesters().iter().map(async |ingester| {
             let lookback = cursor.lookback(&ingester.name, asked_at, time);
@@ -222,6 +223,10 @@ impl Feed {
             requester: Requester::Skald,
         })
     }
+}
+
+fn silence(ingester: &str) -> Error {
+    Error::unavailable(format!("the ingester {ingester} does not answer"))
 }
 
 /// Returns the arrival of those entries of `span` that were received since `cursor`.
@@ -287,7 +292,10 @@ impl Changes {
         }
         self.arrivals.extend(arrivals.history_ranges.iter().map(|times| arrival(*times, Source::Import)));
 
-        let streams = arrivals.streams.iter().filter(|stream| selector.matches(stream.labels.as_ref()));
+        let streams = arrivals
+            .streams
+            .iter()
+            .filter(|stream| !stream.is_history && selector.matches(stream.labels.as_ref()));
         let mut matched = streams.clone().map(|stream| stream.times).reduce(|all, times| all.hull(&times));
         if arrivals.streams.is_empty() {
             matched = Some(TimeRange::ALL);
@@ -298,15 +306,9 @@ impl Changes {
             }));
         }
 
-        let mut live = Backlog::default();
-        for times in arrivals.ranges.iter().filter_map(|range| Some(range.intersect(&matched?))) {
-            live.add(times);
-        }
-        // The ranges are coarse, and can cover an import that is close to live lines.
-        for times in only_imported(streams.clone()).ranges() {
-            live.remove(times);
-        }
-        self.arrivals.extend(live.ranges().map(|times| arrival(times, Source::Push)));
+        let live = arrivals.ranges.iter().filter_map(|range| Some(range.intersect(&matched?)));
+        self.arrivals
+            .extend(live.filter(|times| !times.is_empty()).map(|times| arrival(times, Source::Push)));
         self.late.extend(streams.filter(|stream| stream.late_at > 0).map(|stream| LateArrival {
             labels: Some(stream.labels.clone()),
             received: stream.late_at,
@@ -327,23 +329,10 @@ impl Changes {
     }
 }
 
-/// Returns the times at which `streams` have imports and no live entries.
-fn only_imported<'a>(streams: impl Iterator<Item = &'a StreamArrival>) -> Backlog {
-    let mut imported = Backlog::default();
-    let mut live = Backlog::default();
-    for stream in streams {
-        let times = if stream.is_history { &mut imported } else { &mut live };
-        times.add(stream.times);
-    }
-
-    for times in live.ranges() {
-        imported.remove(times);
-    }
-    imported
-}
-
 #[cfg(test)]
 mod tests {
+    use skald_rpc::ingester::StreamArrival;
+
     use super::*;
 
     /// Returns a round `seconds` after `start`, in which the ingester `a` answers, and `b` if it is `Some(true)`.
@@ -414,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_between_live_streams_is_not_live() {
+    fn an_imported_stream_adds_no_live_times() {
         let stream = |start, is_history| StreamArrival {
             labels: Labels::from_pairs([("app", "a")]),
             substream: Labels::empty(),
@@ -429,13 +418,13 @@ mod tests {
         let arrivals = Arrivals {
             tenant: TenantId::new("t").unwrap(),
             ranges: vec![TimeRange::new(0, 10)],
-            streams: vec![stream(1, false), stream(3, true), stream(5, true), stream(5, false)],
+            streams: vec![stream(1, true), stream(3, false), stream(3, true), stream(5, true)],
             event_ranges: Vec::new(),
             history_ranges: vec![TimeRange::new(0, 10)],
         };
 
         let mut changes = Changes::default();
         changes.add(&arrivals, &selector(r#"{app="a"}"#), 0);
-        assert_eq!(times(&changes, Source::Push), [[1, 3], [4, 6]]);
+        assert_eq!(times(&changes, Source::Push), [[3, 4]]);
     }
 }

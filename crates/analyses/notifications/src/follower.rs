@@ -11,7 +11,7 @@ use skald_model::time::{MINUTE, TimestampExt as _};
 use skald_model::{
     Direction, Error, Kind, LabelPolicy, LogEntry, Result, TenantId, TimeRange, Timestamp, rfc3339,
 };
-use skald_monitor::{Backlogs, Feed, Novelty, Source};
+use skald_monitor::{Backlogs, Feed, Novelty};
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use skald_runs::events::RunEvent;
 use skald_runtime::{Clock, FairQueue};
@@ -119,10 +119,6 @@ impl<S: State> Pass<'_, S> {
         let cursor = self.ledger(|ledger| ledger.cursor.clone());
         let mut changes = feed.changes(tenant, selector, &cursor).await?;
         let delay = changes.delay.take();
-        // After a restart, only the ledger knows that the blocks of an import are history.
-        if changes.arrivals.iter().any(|arrival| arrival.source == Source::Import) {
-            state.schedule_save(READING_TIME);
-        }
         self.ledger(|ledger| ledger.add_changes(changes, selector.names_events()));
         if self.channels.is_empty() {
             self.ledger(|ledger| ledger.backlogs = Backlogs::default());
@@ -271,9 +267,23 @@ impl<S: State> Pass<'_, S> {
         lines.retain(|entry| {
             range.contains(entry.timestamp) && (events.is_empty() || !of_events.contains(&line_key(entry)))
         });
+        self.remove_imports(&mut lines).await?;
         self.add_lines(analyzer, &lines, novelty).await?;
         self.tell(|ledger| events.iter().flat_map(|event| self.add_event(ledger, event)).collect());
         Ok(range)
+    }
+
+    /// Removes the old logs from `lines`, which are oldest first.
+    async fn remove_imports(&self, lines: &mut Vec<LogEntry>) -> Result<()> {
+        let (Some(first), Some(last)) = (lines.first(), lines.last()) else { return Ok(()) };
+        let range = TimeRange::inclusive(first.timestamp, last.timestamp);
+        let streams = lines.iter().map(|line| line.stream).collect();
+
+        let imports = self.follower.feed.imports(self.follower.tenant, streams, range).await?;
+        lines.retain(|line| {
+            !imports.covers(line.stream, TimeRange::inclusive(line.timestamp, line.timestamp))
+        });
+        Ok(())
     }
 
     fn report_partial(&mut self, entries: &Page, range: TimeRange) {

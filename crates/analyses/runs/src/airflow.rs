@@ -90,11 +90,10 @@ pub(crate) async fn discover(
     } else {
         format!("{RUN_LINES}|{IMPORT_ERRORS}")
     };
-    let runs = search(analyzer, selection, &pattern).await?;
-    Ok(runs.into_iter().map(|locator| Found { locator, lines: 0, entries: 0 }).collect())
+    search(analyzer, selection, &pattern).await
 }
 
-async fn search(analyzer: &Analyzer, selection: &Selection, pattern: &str) -> Result<Vec<Locator>> {
+async fn search(analyzer: &Analyzer, selection: &Selection, pattern: &str) -> Result<Vec<Found>> {
     let mut entries =
         analyzer.all_entries(&matching(selection, pattern), Direction::Backward, MAX_STATEMENTS).await?;
     if let Some(oldest) = entries.get(MAX_STATEMENTS - 1) {
@@ -102,15 +101,24 @@ async fn search(analyzer: &Analyzer, selection: &Selection, pattern: &str) -> Re
         older.range.end = oldest.timestamp.saturating_add(1);
         entries.append(analyzer.all_entries(&older, Direction::Backward, MAX_VERDICTS).await?).await?;
     }
-    analyzer.compute(move |_| Ok(merge(&entries))).await
+    analyzer.compute(move |_| Ok(find(&entries))).await
 }
 
 /// Returns one locator for each subject of `entries`.
 fn merge(entries: &[LogEntry]) -> Vec<Locator> {
+    find(entries).into_iter().map(|found| found.locator).collect()
+}
+
+fn find(entries: &[LogEntry]) -> Vec<Found> {
     let mut runs = BTreeMap::new();
-    for locator in entries.iter().flat_map(locators) {
-        let times = locator.times();
-        runs.entry(locator.key.clone()).or_insert(locator).extend(times);
+    for entry in entries {
+        for locator in locators(entry) {
+            let times = locator.times();
+            let new = Found { locator, lines: 0, entries: 0, streams: BTreeSet::new() };
+            let run = runs.entry(new.locator.key.clone()).or_insert(new);
+            run.locator.extend(times);
+            run.streams.insert(entry.labels.stream.clone());
+        }
     }
     runs.into_values().collect()
 }
@@ -190,7 +198,8 @@ pub(crate) async fn find_parents(
         range: TimeRange::new(times.start.minus(MAX_QUEUE_TIME), times.end.plus(TRY_MARGIN)),
     };
 
-    let known = search(analyzer, &selection, RUN_LINES).await?;
+    let found = search(analyzer, &selection, RUN_LINES).await?;
+    let known = Vec::from_iter(found.into_iter().map(|found| found.locator));
     let by_name =
         BTreeMap::from_iter(known.iter().filter_map(|run| Some((suffixes(&run.key.run).nth(1)?, run))));
     for task in tasks {

@@ -73,6 +73,8 @@ pub struct Found {
     pub lines: u64,
     /// The approximate number of its lines and reports in the selection.
     pub entries: u64,
+    /// The streams in which it was found.
+    pub streams: BTreeSet<Labels>,
 }
 
 /// Finds the runs of a selection page by page. The selection chooses them, but does not decide what they are.
@@ -370,6 +372,7 @@ impl Found {
         self.locator.extend(other.locator.times());
         self.lines += other.lines;
         self.entries += other.entries;
+        self.streams.extend(other.streams.iter().cloned());
     }
 }
 
@@ -420,6 +423,7 @@ fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>) -> Vec<Found
             locator: Locator::new(&member.identity, stream, labels, times),
             lines: if is_output { extent.lines } else { 0 },
             entries: extent.lines,
+            streams: BTreeSet::from([stream.clone()]),
         };
         runs.entry(member.key()).and_modify(|run| run.merge(&found)).or_insert(found);
     }

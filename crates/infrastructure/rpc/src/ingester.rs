@@ -147,6 +147,30 @@ pub struct Arrivals {
     pub history_ranges: Vec<TimeRange>,
 }
 
+/// Asks which unflushed entries are [old logs](skald_model::Push::is_history).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportsTask {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The entries in this version of the table are left out.
+    pub version: i64,
+    /// The timestamps of the entries.
+    pub range: TimeRange,
+    /// Their streams.
+    pub streams: Vec<StreamId>,
+}
+
+/// Consecutive entries of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamSpan {
+    /// The stream.
+    pub stream: StreamId,
+    /// Covers their timestamps.
+    pub times: TimeRange,
+    /// Whether all of them are [old logs](skald_model::Push::is_history).
+    pub is_import: bool,
+}
+
 /// What an ingester knows about the time of a tenant's pushes, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReceiveTimes {
@@ -217,6 +241,11 @@ pub trait Ingester: Send + Sync + 'static {
     /// Returns the tenants whose logs this ingester has received `within` the given time, of at most an hour.
     async fn arrivals(&self, _within: Duration) -> Result<ArrivalReport> {
         Ok(ArrivalReport::default())
+    }
+
+    /// Returns spans that cover the entries of `task`.
+    async fn imports(&self, _task: ImportsTask) -> Result<Vec<StreamSpan>> {
+        Ok(Vec::new())
     }
 
     /// Raises the tenant's fence to the Unix `second` of a committed delete request, if one is given. Later

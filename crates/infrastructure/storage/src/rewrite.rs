@@ -30,7 +30,8 @@ pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
 use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, FieldOptions, PushList};
 use crate::table::{
-    ArrivalSpan, BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
+    ArrivalSpan, BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, Imports, NewBlock, Result,
+    block_path,
 };
 pub use export::ExportOptions;
 pub(crate) use removal::Union;
@@ -228,8 +229,10 @@ pub async fn rewrite_into(
         origin = origin.for_other_table();
     }
 
+    let imports = catalog.read_inherited_imports(tenant, &sorted_runs.concat()).await?;
     let output = RewriteResult::default();
-    let mut rewrite = Rewrite { catalog, target, tenant, removal, options, date, id, origin, output };
+    let mut rewrite =
+        Rewrite { catalog, target, tenant, removal, options, date, id, origin, imports, output };
     if let Err(error) = rewrite.run(sorted_runs).await {
         // Safe to delete: the names are unique to this rewrite, and no commit was attempted.
         target.discard(tenant, &rewrite.output.blocks).await;
@@ -258,6 +261,7 @@ fn output_origin(
         delete_generation: delete_generation.max(inherited),
         sorted_run: options.sorted_run_position.map_or(id, |position| position.sorted_run),
         arrivals: sorted_runs.iter().flatten().flat_map(|block| block.arrivals()).collect(),
+        imports: Vec::new(),
     }
 }
 
@@ -280,6 +284,8 @@ struct Rewrite<'a> {
     id: u64,
     /// Origin of the output blocks.
     origin: BlockOrigin,
+    /// Those of the inputs, from which each output block takes its list.
+    imports: Imports,
     output: RewriteResult,
 }
 
@@ -444,11 +450,12 @@ impl<'a> Rewrite<'a> {
         let times = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
         let arrivals =
             ArrivalSpan::reduce(self.origin.arrivals.iter().filter_map(|span| span.within(times)).collect());
+        let imports = self.imports.list(&arrivals);
         self.output.blocks.push(NewBlock {
             path,
             date: self.date,
             summary: block.summary,
-            origin: BlockOrigin { part, pushes: block.pushes, arrivals, ..self.origin.clone() },
+            origin: BlockOrigin { part, pushes: block.pushes, arrivals, imports, ..self.origin.clone() },
             stream_ids: Some(block.stream_ids),
         });
     }

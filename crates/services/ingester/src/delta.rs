@@ -300,6 +300,7 @@ fn encode_blocks(
             encode_block(&memtable, &streams, pushes, options, fields)?;
 
         let received = memtable.received_range().unwrap_or_default();
+        let arrivals = memtable.arrivals(&streams);
         // `level` and `sorted_run` describe the compaction that wrote a block, and are 0 for a flushed block.
         let origin = BlockOrigin {
             level: 0,
@@ -310,7 +311,8 @@ fn encode_blocks(
             pushes,
             delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
             sorted_run: 0,
-            arrivals: memtable.arrivals(&streams),
+            imports: memtable.listed_imports(&streams, &arrivals),
+            arrivals,
         };
         let ids = streams.iter().map(|day| memtable.streams()[day.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());

@@ -20,6 +20,7 @@
 //!
 //! A `read_lsn` argument hides the WAL records after that log sequence number (LSN). `Lsn::MAX` hides none.
 
+mod arrivals;
 mod rows;
 
 #[cfg(test)]
@@ -36,10 +37,9 @@ use skald_model::time::{DAY, epoch_day};
 use skald_model::volume::metadata_text_bytes;
 use skald_model::{
     Batch, BatchStream, Digest, EntryHash, EntryRef, Labels, LabelsRef, PushId, PushStamp, StreamId,
-    TimeRange, Timestamp, events,
+    TimeRange, Timestamp,
 };
 use skald_runtime::memory::Reservation;
-use skald_storage::table::{ArrivalKind, ArrivalSpan};
 
 use crate::wal::Lsn;
 pub use rows::Row;
@@ -645,26 +645,6 @@ impl Memtable {
     /// Returns the earliest and latest receive time, in Unix seconds.
     pub fn received_range(&self) -> Option<Bounds<i64>> {
         self.received_range
-    }
-
-    /// Returns what a block with the rows of `streams` records about their arrival.
-    pub(crate) fn arrivals(&self, streams: &[DayRows]) -> Vec<ArrivalSpan> {
-        let entries = streams.iter().flat_map(|day| {
-            let stream = &self.streams[day.stream];
-            let has_events = stream.labels.get(events::LABEL).is_some();
-            stream.rows[day.rows.clone()].iter().map(move |row| {
-                let stamp = self.batches.arrival_stamp(row);
-                let kind = if has_events {
-                    ArrivalKind::Event
-                } else if stamp.is_history {
-                    ArrivalKind::Import
-                } else {
-                    ArrivalKind::Live
-                };
-                ArrivalSpan::for_entry(kind, row.timestamp, stamp.second)
-            })
-        });
-        ArrivalSpan::summarize(entries)
     }
 
     /// Returns the bytes reserved from the memory budget.

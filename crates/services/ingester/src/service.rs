@@ -28,7 +28,8 @@ use skald_rpc::Rejections;
 use skald_rpc::batch::CompressedBatch;
 use skald_rpc::health::{Condition, Fault};
 use skald_rpc::ingester::{
-    ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+    ArrivalReport, FlushProgress, ImportsTask, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
+    StreamSpan, WriteQuorum,
 };
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
@@ -632,6 +633,16 @@ impl skald_rpc::Ingester for Ingester {
 
     async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
         Ok(self.core.arrivals.report(within))
+    }
+
+    async fn imports(&self, task: ImportsTask) -> Result<Vec<StreamSpan>> {
+        let ImportsTask { tenant, version, range, streams } = task;
+        let memtables = self.core.visible_at(&tenant, version).await?;
+        let wanted = HashSet::from_iter(streams);
+        let spans = move |_: &_| {
+            Ok(memtables.iter().flat_map(|memtable| memtable.stream_spans(&wanted, range)).collect())
+        };
+        self.pool.run_for(&tenant, spans).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skald_model::{GroupVolume, Result, StreamId, TenantId};
 use skald_rpc::ingester::{
-    ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
+    ArrivalReport, FlushProgress, ImportsTask, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
+    StreamSpan,
 };
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -76,6 +77,10 @@ impl Ingester for Link {
 
     async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
         self.call("arrivals", |i| async move { i.arrivals(within).await }).await
+    }
+
+    async fn imports(&self, task: ImportsTask) -> Result<Vec<StreamSpan>> {
+        self.call("imports", |i| async move { i.imports(task).await }).await
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {

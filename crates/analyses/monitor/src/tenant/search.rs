@@ -9,9 +9,10 @@ use std::time::Duration;
 use skald_analysis::Selection;
 use skald_analysis::search::widest_selector;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Result, TimeRange, Timestamp};
+use skald_model::{Error, Result, StreamId, TimeRange, Timestamp};
 use skald_runs::events::{EventReader, Kinds, RunEvent};
 use skald_runs::{Found, Pages, RunKey};
+use skald_storage::table::Imports;
 use tokio::time::Instant;
 
 use super::{MAX_WATCHED_RUNS, SAVE_AFTER_EVENT, Tenant, UPKEEP, is_transient};
@@ -42,6 +43,8 @@ struct Search {
     pages: Pages,
     /// The rest of the last page.
     found: Vec<Found>,
+    /// Which entries of that page are imports, although they lie in the range.
+    imports: Imports,
     /// The recorded ends of the runs, once there is a run.
     ends: Option<BTreeMap<RunKey, Option<End>>>,
 }
@@ -133,7 +136,7 @@ impl Tenant {
         let Some(range) = self.backlogs.get_mut(novelty).pop_day() else { return Ok(None) };
         self.backlogs.get_mut(Novelty::History).remove(range);
         let pages = Pages::new(&analyzer, &limits, Selection { query: widest_selector(&limits, &[]), range });
-        Ok(Some(Search { range, pages, found: Vec::new(), ends: None }))
+        Ok(Some(Search { range, pages, found: Vec::new(), imports: Imports::default(), ends: None }))
     }
 
     fn postpone(&mut self, range: TimeRange, novelty: Novelty, error: Error) {
@@ -158,15 +161,30 @@ impl Tenant {
                     return Ok(Progress::Paused);
                 }
                 let end = search.ends.as_ref().and_then(|ends| *ends.get(&found.locator.key)?);
-                self.track(found, end, novelty);
+                let is_imported = self.is_imported(&found, &search.imports);
+                self.track(found, end, if is_imported { Novelty::History } else { novelty });
             }
 
             let Some(page) = search.pages.next().await? else { return Ok(Progress::Done) };
+            if novelty != Novelty::History {
+                let streams = page.iter().flat_map(|found| self.stream_ids(found)).collect();
+                search.imports = self.context.services.feed.imports(&self.id, streams, search.range).await?;
+            }
             search.found = page;
             if search.found.is_empty() && Instant::now() >= deadline {
                 return Ok(Progress::Paused);
             }
         }
+    }
+
+    /// Returns `true` if all that was `found` of a run is among the `imports`.
+    fn is_imported(&self, found: &Found, imports: &Imports) -> bool {
+        let times = found.locator.times();
+        !found.streams.is_empty() && self.stream_ids(found).all(|stream| imports.covers(stream, times))
+    }
+
+    fn stream_ids(&self, found: &Found) -> impl Iterator<Item = StreamId> {
+        found.streams.iter().map(|labels| StreamId::new(&self.id, labels.as_ref()))
     }
 
     /// Returns `false` if no further run can be watched until some have been examined. Otherwise it may forget healthy runs, which
@@ -190,7 +208,7 @@ impl Tenant {
 
     /// Watches a run, unless its recorded `end` accounts for what was found.
     fn track(&mut self, found: Found, end: Option<End>, novelty: Novelty) {
-        let Found { locator, lines, entries } = found;
+        let Found { locator, lines, entries, .. } = found;
         let has_reports = entries > lines;
         let is_covered = end.is_some_and(|end| {
             locator.last <= end.time

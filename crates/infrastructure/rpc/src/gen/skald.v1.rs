@@ -922,6 +922,33 @@ pub struct StreamArrival {
     pub substream: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportsRequest {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The entries in this version of the table are left out.
+    #[prost(sint64, tag = "2")]
+    pub version: i64,
+    #[prost(message, optional, tag = "3")]
+    pub range: ::core::option::Option<TimeRange>,
+    #[prost(fixed64, repeated, tag = "4")]
+    pub streams: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub spans: ::prost::alloc::vec::Vec<StreamSpan>,
+}
+/// Consecutive entries of a stream.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamSpan {
+    #[prost(fixed64, tag = "1")]
+    pub stream: u64,
+    #[prost(message, optional, tag = "2")]
+    pub times: ::core::option::Option<TimeRange>,
+    #[prost(bool, tag = "3")]
+    pub is_import: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
@@ -1212,6 +1239,30 @@ pub mod ingester_client {
                 .insert(GrpcMethod::new("skald.v1.Ingester", "Arrivals"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells which unflushed entries of some streams are imports.
+        pub async fn imports(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skald.v1.Ingester/Imports",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Imports"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams newly appended entries. No entry appended after the response headers are sent is missed.
         pub async fn tail(
             &mut self,
@@ -1364,6 +1415,11 @@ pub mod ingester_server {
             tonic::Response<super::ArrivalsResponse>,
             tonic::Status,
         >;
+        /// Tells which unflushed entries of some streams are imports.
+        async fn imports(
+            &self,
+            request: tonic::Request<super::ImportsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ImportsResponse>, tonic::Status>;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TailChunk, tonic::Status>,
@@ -1813,6 +1869,49 @@ pub mod ingester_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ArrivalsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skald.v1.Ingester/Imports" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportsSvc<T: Ingester>(pub Arc<T>);
+                    impl<T: Ingester> tonic::server::UnaryService<super::ImportsRequest>
+                    for ImportsSvc<T> {
+                        type Response = super::ImportsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingester>::imports(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -23,8 +23,8 @@ use super::{
 };
 use crate::batch::CompressedBatch;
 use crate::ingester::{
-    ArrivalReport, Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
-    StreamArrival, WriteQuorum,
+    ArrivalReport, Arrivals, FlushProgress, ImportsTask, IngesterPush, IngesterStreams, MemorySource,
+    ReceiveTimes, StreamArrival, StreamSpan, WriteQuorum,
 };
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
@@ -137,6 +137,27 @@ impl Ingester for IngesterClient {
             tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
             has_gap,
         })
+    }
+
+    async fn imports(&self, task: ImportsTask) -> Result<Vec<StreamSpan>> {
+        let deadline = self.connection.config.remote_timeout;
+        let message = proto::ImportsRequest {
+            tenant: task.tenant.as_str().to_owned(),
+            version: task.version,
+            range: convert::range_to_proto(task.range),
+            streams: convert::ids_to_proto(task.streams.iter()),
+        };
+        let req = request_with_deadline(message, deadline);
+        let response = self.connection.call("ingester imports", deadline, self.client().imports(req)).await?;
+        let spans =
+            response.into_inner().spans.into_iter().map(|proto::StreamSpan { stream, times, is_import }| {
+                Ok(StreamSpan {
+                    stream: StreamId(stream),
+                    times: convert::range_from_proto(times)?,
+                    is_import,
+                })
+            });
+        spans.collect()
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -277,6 +298,23 @@ impl ingester_server::Ingester for Adapter {
             has_gap: arrivals.has_gap,
             tenants: arrivals.tenants.into_iter().map(arrivals_to_proto).collect(),
         }))
+    }
+
+    async fn imports(&self, req: Request<proto::ImportsRequest>) -> Reply<proto::ImportsResponse> {
+        let proto::ImportsRequest { tenant, version, range, streams } = req.into_inner();
+        let task = ImportsTask {
+            tenant: TenantId::new(&tenant).map_err(to_status)?,
+            version,
+            range: convert::range_from_proto(range).map_err(to_status)?,
+            streams: convert::ids_from_proto(&streams),
+        };
+        let spans =
+            self.0.imports(task).await.map_err(to_status)?.into_iter().map(|span| proto::StreamSpan {
+                stream: span.stream.0,
+                times: convert::range_to_proto(span.times),
+                is_import: span.is_import,
+            });
+        Ok(Response::new(proto::ImportsResponse { spans: spans.collect() }))
     }
 
     async fn fence(&self, req: Request<proto::FenceRequest>) -> Reply<proto::FenceResponse> {

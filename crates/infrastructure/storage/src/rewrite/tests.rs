@@ -180,6 +180,36 @@ async fn each_output_block_keeps_the_arrivals_of_its_own_entries() {
     assert_eq!(arrivals, [vec![live[0], live[1], imports[0]], vec![imports[1]]]);
 }
 
+#[tokio::test]
+async fn merges_keep_the_imports_of_a_stream_apart_from_the_live_lines_around_them() {
+    let at = |minutes: i64| i64::from(DATE) * DAY + minutes * 60 * SECOND;
+    let fixture = fixture();
+    let flush = async |sequence, kind, rows: &[(&str, i64)]| {
+        let rows = Vec::from_iter(rows.iter().map(|(app, minutes)| (*app, at(*minutes) - at(0))));
+        let span =
+            ArrivalSpan { kind, times: TimeRange::new(at(0), at(60)), min_received: 0, max_received: 0 };
+        fixture.flush_with_arrivals(sequence, &rows, vec![span]).await;
+    };
+    let imported = async |blocks: &[Arc<BlockEntry>]| {
+        let id = |app| StreamId::new(&fixture.tenant, Labels::from_pairs([("app", app)]).as_ref());
+        let mut imports = Imports::for_streams(["service", "job", "both"].map(id));
+        fixture.catalog.read_imports(&fixture.tenant, blocks, TimeRange::ALL, &mut imports).await.unwrap();
+        let entries = [("service", 1), ("job", 10), ("both", 10), ("both", 15), ("both", 20)];
+        entries.map(|(app, minutes)| imports.covers(id(app), TimeRange::inclusive(at(minutes), at(minutes))))
+    };
+    flush(1, ArrivalKind::Live, &[("service", 1), ("service", 50), ("both", 15)]).await;
+    flush(2, ArrivalKind::Import, &[("job", 10), ("both", 10), ("both", 20)]).await;
+
+    let mut blocks = fixture.sorted_runs().await.concat();
+    for merges in 0..3 {
+        assert_eq!(imported(&blocks).await, [false, true, true, false, true], "after {merges} merges");
+        let sorted_runs = Vec::from_iter(blocks.into_iter().map(|block| vec![block]));
+        let written = fixture.rewrite(&sorted_runs, &keep_all(), &options()).await.blocks.into_iter();
+        let entry = |NewBlock { path, date, summary, origin, .. }| BlockEntry { path, date, summary, origin };
+        blocks = written.map(entry).map(Arc::new).collect();
+    }
+}
+
 /// Drops one app's stream. In others, keeps only lines that start with `b` and have an even timestamp.
 struct DropApp(&'static str);
 

@@ -8,6 +8,7 @@ use skald_model::time::epoch_day;
 use super::action::{Add, Properties, Remove};
 use super::arrivals::{ArrivalKind, ArrivalSpan};
 use super::error::LogError;
+use super::imports::StreamImport;
 use super::paths::{format_date, parse_date};
 use crate::block::{BlockSummary, Section, is_zero};
 
@@ -51,6 +52,9 @@ pub struct BlockOrigin {
     /// Which entries were received when. Empty if that is unknown; see [`BlockEntry::arrivals`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arrivals: Vec<ArrivalSpan>,
+    /// The imports that lie in a live span of `arrivals`, as far as there is room.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub imports: Vec<StreamImport>,
 }
 
 impl BlockOrigin {
@@ -201,6 +205,7 @@ impl BlockEntry {
             + string_heap_bytes(&self.path)
             + string_heap_bytes(&self.origin.writer)
             + self.origin.arrivals.capacity() * size_of::<ArrivalSpan>()
+            + self.origin.imports.capacity() * size_of::<StreamImport>()
             + self.summary.sections.heap_bytes()
             + self.summary.label_values.heap_bytes()
     }
@@ -424,6 +429,7 @@ mod tests {
             delete_generation: 7,
             sorted_run: u64::MAX,
             arrivals: vec![ArrivalSpan::for_entry(ArrivalKind::Import, i64::MIN, -1)],
+            imports: vec![StreamImport { stream: skald_model::StreamId(u64::MAX), times: TimeRange::ALL }],
         };
         let tag = BlockTag { summary, origin };
         let json = serde_json::to_string(&tag).unwrap();

@@ -9,6 +9,8 @@
 use proptest::prelude::*;
 use skald_model::time::DAY;
 
+use skald_storage::table::{ArrivalKind, ArrivalSpan};
+
 use super::*;
 use crate::test_util::{TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
@@ -271,4 +273,27 @@ fn an_entry_is_an_import_only_if_no_live_push_had_it() {
     let expected = [(ArrivalKind::Live, 1, 7), (ArrivalKind::Live, 3, 9), (ArrivalKind::Import, 2, 8)];
     let expected = expected.map(|(kind, timestamp, second)| ArrivalSpan::for_entry(kind, timestamp, second));
     assert_eq!(memtable.arrivals(&memtable.rows_by_day()[&0]), expected);
+}
+
+#[test]
+fn a_block_lists_the_import_that_lies_among_live_lines_of_another_stream() {
+    let mut import = buffered(batch(&tenant("t"), &[("job", &[(2, "a", ""), (4, "b", "")])]), 1, 7);
+    import.stamp.is_history = true;
+    let mut memtable = Memtable::new(false);
+    memtable.insert(import);
+    push_at(&mut memtable, 2, 7, &[("service", &[(1, "a", ""), (3, "b", ""), (5, "c", "")])]);
+
+    let streams = &memtable.rows_by_day()[&0];
+    let listed = memtable.listed_imports(streams, &memtable.arrivals(streams));
+    let job = memtable.streams()[0].id;
+    assert_eq!(
+        Vec::from_iter(listed.iter().map(|import| (import.stream, import.times))),
+        [(job, TimeRange::new(2, 5))]
+    );
+
+    let pause = memtable.stream_spans(&[job].into(), TimeRange::new(3, 4));
+    assert_eq!(
+        Vec::from_iter(pause.iter().map(|span| (span.times, span.is_import))),
+        [(TimeRange::new(2, 5), true)]
+    );
 }
