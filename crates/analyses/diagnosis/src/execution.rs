@@ -49,7 +49,7 @@ impl Executions {
         let loop_start = retries::hold_loop(&mut all);
         retries::link(&mut all, observed);
         let reused_at = jobs::mark_superseded(&mut all, loop_start);
-        share_with_jobs(&mut all);
+        link_to_jobs(&mut all);
         Some(Self { all, reused_at, observed })
     }
 
@@ -68,7 +68,10 @@ impl Executions {
     pub fn own_job(&self, index: usize) -> Job {
         let own = &self.all[index];
         // Only the platform knows that it has ended a command for its time limit or its memory.
-        let job = own.job.map(|job| &self.all[job]).filter(|job| is_stopped_with(job, own));
+        let job = own
+            .job
+            .map(|job| &self.all[job])
+            .filter(|job| own.report.state == State::Failed && is_stopped_with(job, own));
         let launches = own.launches.iter().chain(job.into_iter().flat_map(|job| &job.launches));
         unit::fold(launches.map(|launch| Launch::alone(launch.clone())), None)
     }
@@ -109,33 +112,61 @@ impl Executions {
     /// Panics unless there is a status for each execution.
     pub fn verdicts(&self, run: &str, statuses: &[Status]) -> Vec<Verdict> {
         assert_eq!(statuses.len(), self.all.len(), "each execution has a status");
-        let verdict = |(own, status): (&Execution, &Status)| Verdict {
+        let blames = self.blames(statuses);
+        let verdict = |(index, own): (usize, &Execution)| Verdict {
             execution: own.id,
-            delegate: self.delegate(own),
+            delegate: delegate(&blames, index),
             command: Verdict::hash_command(&own.report.command_id),
             is_open: own.is_open(),
             times: own.times(),
             observed: own.launches.iter().map(|launch| launch.last_seen).fold(own.last, Timestamp::max),
-            status: *status,
-            problem: problem(run, own, *status),
+            status: statuses[index],
+            problem: problem(run, own, blames[index], statuses[index]),
             latest_retry: own.latest_retry,
             may_be_retried: own.may_be_retried() && self.observed.since(own.last) <= RETRY_GRACE,
         };
-        self.all.iter().zip(statuses).map(verdict).collect()
+        self.all.iter().enumerate().map(verdict).collect()
     }
 
-    fn delegate(&self, execution: &Execution) -> Option<usize> {
-        match execution.blame {
-            Blame::Job(job) => self.delegate(&self.all[job]).or(Some(job)),
-            Blame::Command(command) => Some(command),
-            Blame::Own | Blame::Retried | Blame::Loop { .. } => None,
+    /// Makes one incident of the failure of a job and that of its last failed command, which only the lines may show.
+    fn blames(&self, statuses: &[Status]) -> Vec<Blame> {
+        let mut last_failures = BTreeMap::new();
+        for (index, own) in self.all.iter().enumerate() {
+            let is_incident =
+                matches!(own.blame, Blame::Own | Blame::Loop { .. }) && statuses[index] == Status::Failed;
+            if is_incident
+                && own.latest_retry.is_none()
+                && let Some(job) = own.job
+            {
+                let last = last_failures.entry(job).or_insert((own.last, index));
+                *last = (own.last, index).max(*last);
+            }
         }
+
+        let mut blames = Vec::from_iter(self.all.iter().map(|own| own.blame));
+        for (position, (_, command)) in last_failures {
+            let job = &self.all[position];
+            let is_own_stop =
+                describe_stop(&job.report).is_some() && !is_stopped_with(job, &self.all[command]);
+            if job.report.state == State::Failed && !is_own_stop {
+                blames[position] = Blame::Command(command);
+            }
+        }
+        blames
     }
 }
 
-fn problem(run: &str, execution: &Execution, status: Status) -> Option<Problem> {
+fn delegate(blames: &[Blame], index: usize) -> Option<usize> {
+    match blames[index] {
+        Blame::Job(job) => delegate(blames, job).or(Some(job)),
+        Blame::Command(command) => Some(command),
+        Blame::Own | Blame::Retried | Blame::Loop { .. } => None,
+    }
+}
+
+fn problem(run: &str, execution: &Execution, blame: Blame, status: Status) -> Option<Problem> {
     let kind = IncidentKind::new(status, execution.report.needs_action)?;
-    match execution.blame {
+    match blame {
         Blame::Own => {
             let id = IncidentId::new(run, kind, execution.id.name(), execution.salt());
             Some(Problem { id, kind, is_shared: false })
@@ -147,49 +178,30 @@ fn problem(run: &str, execution: &Execution, status: Status) -> Option<Problem> 
     }
 }
 
-/// Makes one incident of the failure of a command and that of the job around it.
-fn share_with_jobs(all: &mut [Execution]) {
+/// Links each command to the job around it, if a platform reports on that.
+fn link_to_jobs(all: &mut [Execution]) {
     let mut jobs = BTreeMap::new();
     for (index, own) in all.iter().enumerate() {
         if own.launches.iter().any(|launch| launch.subject() == Subject::Job) {
-            jobs.insert((own.report.id.clone(), own.attempt), index);
+            jobs.insert((own.report.id.clone(), own.attempt), (index, own.report.state));
         }
     }
 
-    let mut last_failures = BTreeMap::new();
-    for index in 0..all.len() {
-        let own = &all[index];
-        if !own.is_command() {
-            continue;
-        }
-        let Some(&job) = jobs.get(&(own.report.id.clone(), own.attempt)) else { continue };
-        let has_job_ended = all[job].report.state.is_final();
-        let own = &mut all[index];
+    for own in all.iter_mut().filter(|own| own.is_command()) {
+        let Some(&(job, state)) = jobs.get(&(own.report.id.clone(), own.attempt)) else { continue };
         own.job = Some(job);
         // It was killed together with its sender.
-        own.is_cut_off |= has_job_ended;
-
+        own.is_cut_off = state.is_final();
+        // The script may have sent that signal.
         if own.report.state == State::Failed && own.report.reason == TERMINATED {
-            // The script may have sent that signal.
             own.blame = Blame::Job(job);
-        } else if own.report.state == State::Failed && own.latest_retry.is_none() {
-            let last = last_failures.entry(job).or_insert((own.last, index));
-            *last = (own.last, index).max(*last);
-        }
-    }
-
-    for (job, (_, command)) in last_failures {
-        let is_own_stop =
-            describe_stop(&all[job].report).is_some() && !is_stopped_with(&all[job], &all[command]);
-        if all[job].report.state == State::Failed && !is_own_stop {
-            all[job].blame = Blame::Command(command);
         }
     }
 }
 
 /// Returns `true` if the platform has stopped `job` as its `command` failed.
 fn is_stopped_with(job: &Execution, command: &Execution) -> bool {
-    [job, command].iter().all(|own| own.report.state == State::Failed)
+    job.report.state == State::Failed
         && describe_stop(&job.report).is_some()
         && job.last.since(command.last) <= SHUTDOWN_TIME
 }

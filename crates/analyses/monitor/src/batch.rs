@@ -218,10 +218,13 @@ impl<'a> Batch<'a> {
         let incident = problem.map(|problem| self.account_for(*decisive, problem, description, new_stamp));
         let role = incident.map(|(_, role)| role);
 
-        // The further launches of a crash loop change nothing.
-        let is_same_loop = problem.is_some_and(|problem| problem.is_shared)
+        // While a reported incident decides the status, the launches around it end nothing.
+        let is_same = self.examination.is_reported
+            && matches!(role, Some(Role::Mentions | Role::Explains))
             && self.previous.is_some_and(|previous| previous.phase == phase);
-        let kind = match (role, if is_same_loop { None } else { change }) {
+        let is_loop = problem.is_some_and(|problem| problem.is_shared);
+        let is_noise = is_same && (is_loop || change == Some(EventKind::Ended));
+        let kind = match (role, if is_noise { None } else { change }) {
             (Some(Role::Opens), Some(EventKind::Interrupted)) => EventKind::Interrupted,
             (Some(Role::Opens | Role::Restores), _) => phase.event_kind(),
             (_, Some(kind)) => kind,

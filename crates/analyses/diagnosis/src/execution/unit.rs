@@ -208,9 +208,12 @@ impl Execution {
         self.launches.iter().filter_map(Launch::start).min()
     }
 
-    /// Without a `start_second` in its reports, no retry of it could be recognized.
+    /// Without a `start_second` in its reports, no retry of it could be recognized. None excuses a crash loop.
     pub(super) fn may_be_retried(&self) -> bool {
-        self.report.state.is_final() && self.start().is_some() && self.latest_retry.is_none()
+        self.blame == Blame::Own
+            && self.report.state.is_final()
+            && self.start().is_some()
+            && self.latest_retry.is_none()
     }
 
     /// Tells its incidents from those of other launches with its name. Each of its reports gives the same value, so ranks and pods,

@@ -249,7 +249,12 @@ impl Check<'_> {
         let Examination { verdicts, decisive, diagnosed, .. } = self.examination;
         let mut described = 0;
         let mut is_complete = true;
-        for (index, verdict) in verdicts.iter().enumerate().filter(|(index, _)| index != decisive) {
+        for (index, verdict) in verdicts.iter().enumerate() {
+            // The launches of a crash loop share its event.
+            let is_in_loop = verdict.problem.is_some_and(|problem| problem.is_shared);
+            if index == *decisive || (is_in_loop && verdict.problem == verdicts[*decisive].problem) {
+                continue;
+            }
             let need = self.batch.need(index);
             if need == Some(Need::Event) && self.is_held(index) {
                 continue;

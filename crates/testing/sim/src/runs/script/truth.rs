@@ -103,9 +103,12 @@ pub(super) fn failure(launch: &Launch) -> Option<Incident> {
 }
 
 fn job_incident(script: &Script, of_commands: &[Incident]) -> Option<Incident> {
+    let mut failures = of_commands
+        .iter()
+        .filter(|incident| incident.status == "failed" && incident.fate == Resolution::Open);
     let is_explained = match script.job_ending {
-        JobEnding::Timeout => of_commands.iter().any(|incident| script.end - incident.time <= AFTERMATH),
-        JobEnding::Completed | JobEnding::Failed => !of_commands.is_empty(),
+        JobEnding::Timeout => failures.any(|incident| script.end - incident.time <= AFTERMATH),
+        JobEnding::Completed | JobEnding::Failed => failures.next().is_some(),
     };
     if is_explained { None } else { job_failure(script) }
 }
