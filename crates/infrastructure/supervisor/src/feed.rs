@@ -51,6 +51,8 @@ pub enum Message {
     },
     /// This many bytes of output are missing here, because the shipper was 64 MiB behind.
     Skipped(usize),
+    /// Background output could not be written to its destination, with this `errno`. Its writer did not get the error.
+    WriteFailed(i32),
     /// The job was sent `SIGTERM`. It may go on, and be sent that signal again.
     Terminated,
     /// The job was sent `SIGINT`, as by Ctrl-C. Its exit follows.
@@ -249,6 +251,7 @@ impl Event {
             Message::Interrupted => [3, 0],
             Message::Exit(code) => [4, code.into()],
             Message::Closed => [5, 0],
+            Message::WriteFailed(errno) => [6, errno.into()],
         };
         let header = [self.time, kind, number, self.payload().len() as i64].map(i64::to_ne_bytes);
         writer.write_all(&[header.as_flattened(), self.payload()].concat())
@@ -267,7 +270,8 @@ impl Event {
             2 => Message::Terminated,
             3 => Message::Interrupted,
             4 => Message::Exit(number as u8),
-            _ => Message::Closed,
+            5 => Message::Closed,
+            _ => Message::WriteFailed(number as i32),
         };
         Ok(Self { time, message })
     }

@@ -113,7 +113,14 @@ pub(crate) fn take_over(streams: Vec<Option<Stream>>, shipper: &UnixStream) {
             let relay = Relay::new(index, Arc::new(stream), queue);
             let guard = guard.clone();
             let thread = std::thread::Builder::new().spawn_scoped(scope, move || {
-                let _ = relay.run_to_end(has_output);
+                let report = |error: Errno| {
+                    // Standard error would lose the warning too.
+                    if index == error_index {
+                        let _ = shipper.shutdown(Shutdown::Read);
+                    }
+                    queue.push(Event::now(Message::WriteFailed(error.raw_os_error())));
+                };
+                let _ = relay.run_to_end(has_output, report);
                 drop(guard);
             });
             if index == error_index {
@@ -162,10 +169,17 @@ impl Relay {
         Self { index, stream, queue: queue.clone(), buffer: vec![0; BUFFER_BYTES] }
     }
 
-    fn run_to_end(mut self, has_output: &AtomicBool) -> Result<(), Closed> {
+    /// Calls `report` at the first write that fails without closing the stream.
+    fn run_to_end(mut self, has_output: &AtomicBool, report: impl FnOnce(Errno)) -> Result<(), Closed> {
+        let mut report = Some(report);
         loop {
             self.stream.wait(None)?;
             has_output.fetch_or(self.copy()? > 0, Ordering::Relaxed);
+            if let Some(error) = self.stream.hidden_error()
+                && let Some(report) = report.take()
+            {
+                report(error);
+            }
         }
     }
 

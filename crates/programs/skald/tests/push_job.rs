@@ -333,7 +333,12 @@ impl Endpoint {
     fn start() -> Self {
         let status = Arc::new(Mutex::new(StatusCode::NO_CONTENT));
         let current = status.clone();
-        let router = axum::Router::new().fallback(move |_: bytes::Bytes| std::future::ready(*current.lock()));
+        // A 400 without a reason is taken for a proxy's, and retried.
+        let answer = move |_: bytes::Bytes| {
+            let status = *current.lock();
+            std::future::ready((status, if status == StatusCode::BAD_REQUEST { "entry too old" } else { "" }))
+        };
+        let router = axum::Router::new().fallback(answer);
 
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -382,6 +387,29 @@ fn warns_of_rejected_background_output() {
 
     drop(input);
     assert_eq!(job.wait_with_output().unwrap().stdout, b"late\n");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn reports_background_output_that_cannot_be_written() {
+    let endpoint = Endpoint::start();
+    let full = || File::options().write(true).open("/dev/full").unwrap();
+    let run = |stderr: File| {
+        let mut command = endpoint.job("exec 3<&0; (read go; echo late) <&3 & exit 0");
+        let mut job = command.stdin(Stdio::piped()).stdout(full()).stderr(stderr).spawn().unwrap();
+        let input = job.stdin.take().unwrap();
+        assert!(job.wait().unwrap().success());
+        drop(input);
+    };
+    let warning = "after the command's exit, failed to write the command's output: No space left on device";
+
+    let path = endpoint.dir.path().join("stderr");
+    run(File::create(&path).unwrap());
+    let stderr = || fs::read_to_string(&path).unwrap();
+    poll_until(|| stderr().contains(warning), stderr);
+
+    run(full());
+    endpoint.expect_later_job_to_warn(&format!("in an earlier job, {warning}"));
 }
 
 #[test]

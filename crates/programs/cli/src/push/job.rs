@@ -248,6 +248,10 @@ impl Follower<'_> {
                     "the command writes faster than its logs can be read; skipping some",
                 );
             }
+            if let Message::WriteFailed(errno) = event.message {
+                let error = std::io::Error::from_raw_os_error(errno);
+                self.server.warn(Problem::Output, &format!("failed to write the command's output: {error}"));
+            }
             // The job can die of a signal to all processes before the supervisor has got that signal.
             if matches!(event.message, Message::Terminated | Message::Exit(TERMINATED_CODE))
                 && let Some(state) = self.slurm.final_state().await

@@ -46,7 +46,7 @@ impl Judge {
             Message::Exit(code) if code != 0 && code != INTERRUPTED && !self.is_terminated => {
                 return Some(self.diagnose(code, *time));
             }
-            Message::Exit(_) | Message::Skipped(_) | Message::Closed => {}
+            Message::Exit(_) | Message::Skipped(_) | Message::WriteFailed(_) | Message::Closed => {}
         }
         None
     }

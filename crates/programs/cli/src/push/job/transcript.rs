@@ -95,7 +95,7 @@ impl Transcript {
             Message::Interrupted if self.report.state == State::Running => {
                 self.report.state = State::Cancelled;
             }
-            Message::Terminated | Message::Interrupted => {}
+            Message::Terminated | Message::Interrupted | Message::WriteFailed(_) => {}
             Message::Exit(code) => self.end(code, time),
             Message::Closed => self.parser.end_source(time),
         }

@@ -22,6 +22,8 @@ pub(super) enum Problem {
     Loss,
     /// The server refuses entries for good.
     Rejection,
+    /// Output did not reach the file that it was written to.
+    Output,
 }
 
 /// The entries that a warning is about.
