@@ -160,7 +160,12 @@ fn damaged_table_is_migrated_and_repaired() {
             let log = store.join("tables/fake/_delta_log");
             let mut expected = expected(true);
             match damage {
-                "log" => fs::remove_dir_all(log).unwrap(),
+                "log" => {
+                    fs::remove_dir_all(log).unwrap();
+                    // Only the log told that this block, which awaits vacuum, was archived.
+                    expected.insert(2, "1 old ann archived".to_owned());
+                    expected.insert(4, "2 old - archived too".to_owned());
+                }
                 "commit" => {
                     let last = walk(&log).into_iter().rfind(|file| path_str(file).ends_with(".json"));
                     write_file(&last.unwrap(), b"{");
