@@ -14,10 +14,11 @@ use crate::rules::RemovalRules;
 /// Combines a tenant's retention limits and delete requests into [`RemovalRules`].
 #[derive(Clone)]
 pub struct Resolver {
+    catalog: Arc<Catalog>,
     clock_guard: Option<Arc<ClockGuard>>,
     lists: Arc<DeleteLists>,
     pub(crate) limits: Arc<dyn TenantLimits>,
-    pub(crate) retention_enabled: bool,
+    retention_enabled: bool,
     retention_cache: Cache<TenantId, CachedRetention>,
 }
 
@@ -34,9 +35,9 @@ const CACHE_CAPACITY: u64 = 1024;
 impl Resolver {
     /// Creates a resolver for the delete requests in `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {
-        let lists = Arc::new(DeleteLists::new(catalog));
+        let lists = Arc::new(DeleteLists::new(catalog.clone()));
         let retention_cache = Cache::new(Policy::new(CACHE_CAPACITY));
-        Self { clock_guard: None, lists, limits, retention_enabled, retention_cache }
+        Self { catalog, clock_guard: None, lists, limits, retention_enabled, retention_cache }
     }
 
     /// Makes the resolver evaluate retention at the time that `guard` trusts. The guard ignores a wall clock
@@ -49,6 +50,11 @@ impl Resolver {
     /// Returns the time at which retention is evaluated when the wall clock reads `now`.
     pub fn retention_time(&self, now: Timestamp) -> Timestamp {
         self.clock_guard.as_ref().map_or(now, |guard| guard.clamp(now))
+    }
+
+    /// Returns `true` if retention is enabled, and the purpose of the store allowed it when that was last read.
+    pub fn expires_entries(&self) -> bool {
+        self.retention_enabled && self.catalog.allows_retention()
     }
 
     /// Returns the store of delete lists. Each tenant has one list, which holds its delete requests.
@@ -74,8 +80,11 @@ impl Resolver {
             }
         };
 
+        if self.retention_enabled {
+            Box::pin(self.catalog.refresh_purpose_for(tenant, table)).await?;
+        }
         let retention = self.retention(tenant, &limits)?;
-        let has_size_limit = self.retention_enabled && limits.retention_bytes > 0;
+        let has_size_limit = self.expires_entries() && limits.retention_bytes > 0;
         if loaded.is_none() && retention.is_empty() && !has_size_limit {
             return Ok(RemovalRules::default());
         }
@@ -99,12 +108,12 @@ impl Resolver {
         Ok(RemovalRules::new(0, Arc::default(), &retention, self.retention_time(now)))
     }
 
-    /// Returns the compiled retention rules of a tenant. They are empty if retention is disabled.
+    /// Returns the compiled retention rules of a tenant. They are empty unless [entries expire](Self::expires_entries).
     ///
     /// # Errors
     /// Fails if the retention rules are invalid.
     pub fn retention(&self, tenant: &TenantId, limits: &Arc<Limits>) -> Result<Arc<Retention>> {
-        if !self.retention_enabled || (limits.retention_period == 0 && limits.retention_stream.is_empty()) {
+        if !self.expires_entries() || (limits.retention_period == 0 && limits.retention_stream.is_empty()) {
             return Ok(Arc::default());
         }
         if let Some(cached) = self.retention_cache.get(tenant)

@@ -216,7 +216,7 @@ impl Resolver {
         }
 
         let mut applied = RemovalRules::new(generation, deletes, &retention, self.retention_time(now));
-        if self.retention_enabled {
+        if self.expires_entries() {
             applied = applied.with_table_size_limit(table, limits.retention_bytes).await?;
         }
         Ok(RewriteRules { applied, ..rules })

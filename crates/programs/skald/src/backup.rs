@@ -6,6 +6,7 @@
 
 mod manifest;
 mod merge;
+mod purpose;
 mod restore;
 mod rules;
 mod searches;
@@ -31,6 +32,7 @@ use self::tables::{CopyOutcome, TableCopy, select_tenants};
 use crate::stores::{self, Access, default_rule_store};
 
 pub(crate) use self::manifest::{has_manifest, is_restoring, take_over};
+pub(crate) use self::purpose::{Expiry, ExpiryArgs};
 pub(crate) use self::restore::{RestoreOutcome, copy_store, has_data, merge_tenants};
 pub(crate) use self::rules::{check_rules, delete_rules, find_missing_rule, has_rules};
 

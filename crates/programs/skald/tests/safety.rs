@@ -9,6 +9,7 @@ mod day_index;
 mod erasure;
 mod golden;
 mod operations;
+mod recovery;
 mod tenants;
 
 use std::fs;

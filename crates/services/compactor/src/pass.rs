@@ -41,7 +41,7 @@ pub(crate) enum PassOutcome {
     Done,
     /// No work is left for now, but the table had large merges, so more will be due soon.
     Busy,
-    /// The deadline passed with work left.
+    /// The deadline passed, or the removal plan became invalid, with work left.
     OutOfTime,
     /// The tenant has moved to another compactor.
     NotOwned,
@@ -236,6 +236,9 @@ impl Compactor {
 
         Ok(match self.choose_task(tasks, pass) {
             Some(_) if is_out_of_time => Next::Stop(PassOutcome::OutOfTime),
+            Some(_) if !self.deps.removal_policy.confirm(&pass.removals).await? => {
+                Next::Stop(PassOutcome::OutOfTime)
+            }
             Some(task) => {
                 let claims = self.claims(&task, &pass.removals);
                 pass.claims.extend(claims.iter().cloned());

@@ -183,12 +183,26 @@ impl RemovalPolicy for RetentionAndDeletes {
         self.resolver.retention_time(now)
     }
 
+    async fn confirm(&self, plan: &RemovalPlan) -> Result<bool> {
+        if !plan.expires_entries {
+            return Ok(true);
+        }
+        // The store may have become an archive.
+        self.catalog.refresh_purpose().await?;
+        Ok(self.resolver.expires_entries())
+    }
+
     async fn removal(&self, tenant: &TenantId, table: &TableView) -> Result<Arc<dyn Removal>> {
+        if self.resolver.expires_entries() {
+            self.catalog.refresh_purpose().await?;
+        }
         Ok(Arc::new(self.rules(tenant, table, self.clock.now()).await?.applied))
     }
 
     async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan> {
         let now = self.clock.now();
+        // Retention can end at any time but never begins, so this covers the rules below.
+        let expires_entries = self.resolver.expires_entries();
         let rules = self.rules(tenant, table, now).await?;
 
         if !rules.completed.is_empty() {
@@ -207,6 +221,7 @@ impl RemovalPolicy for RetentionAndDeletes {
             rewrite,
             pending_requests: rules.unprocessed_times.clone(),
             completed_requests: rules.completed.len(),
+            expires_entries,
             merge_key: Arc::new(move |b: &BlockEntry| rules.merge_key(b)),
         })
     }

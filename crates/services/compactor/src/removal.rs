@@ -26,6 +26,8 @@ skald_config::with_defaults! {
         pub pending_requests: Vec<Timestamp> = Vec::new(),
         /// The number of delete requests that were marked as processed since the last pass.
         pub completed_requests: usize = 0,
+        /// Whether retention was in force when the plan was made.
+        pub expires_entries: bool = false,
     }
 }
 
@@ -44,6 +46,14 @@ pub trait RemovalPolicy: Send + Sync + 'static {
     /// # Errors
     /// After an error the compactor rewrites nothing in this pass: it cannot tell which entries to keep.
     async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan>;
+
+    /// Returns `true` if `plan` may be applied to the table versions that were read before this call.
+    ///
+    /// # Errors
+    /// Same as [`Self::plan`].
+    async fn confirm(&self, _plan: &RemovalPlan) -> Result<bool> {
+        Ok(true)
+    }
 
     /// Returns only the [`RemovalPlan::removal`]. It must work on a full disk.
     ///

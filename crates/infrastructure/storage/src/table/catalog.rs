@@ -40,6 +40,7 @@ use super::tenant::{DayCache, MaintenanceReport, TenantTable, Tombstones, new_da
 use super::view::TableView;
 use crate::block::{self, BlockMeta, PushList};
 use crate::day_index::DayIndexCache;
+use crate::purpose::Knowledge;
 use crate::reader::BlockReader;
 use crate::store::read_if_exists;
 use crate::store::retry::{RetryPolicy, RetryState};
@@ -84,6 +85,7 @@ pub struct Catalog {
     tables: Cache<TenantId, Arc<TenantTable>>,
     day_cache: DayCache,
     pub(crate) day_indexes: DayIndexCache,
+    pub(crate) purpose: parking_lot::Mutex<Knowledge>,
 }
 
 impl Catalog {
@@ -121,6 +123,7 @@ impl Catalog {
             tables,
             day_cache: new_day_cache(config.snapshot_cache_bytes / 2),
             day_indexes: DayIndexCache::new(config.snapshot_cache_bytes / 8),
+            purpose: Default::default(),
         })
     }
 
@@ -339,7 +342,13 @@ impl Catalog {
             IngestCommit::Flush(commit) => commit,
             IngestCommit::Append(commit) => commit,
         };
-        Box::pin(async move { self.commit(tenant, &ConditionalCommit { commit, base }).await })
+        Box::pin(async move {
+            Box::pin(self.claim_purpose(tenant)).await.map_err(|error| {
+                let source = object_store::Error::Generic { store: "purpose", source: error.into() };
+                self.table(tenant).store_error("prepare the first flush", source)
+            })?;
+            self.commit(tenant, &ConditionalCommit { commit, base }).await
+        })
     }
 
     /// Reads the list of pushes that a block's entries came from. It is empty if the block has no push list.

@@ -5,14 +5,18 @@
 //!
 //! The steps of a check are boxed, because their nested futures would otherwise be very large.
 
+mod recovery;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use skald_model::{Labels, StreamId, TenantId, Timestamp};
+use skald_model::{Digest, Labels, StreamId, TenantId, Timestamp};
 
+pub use self::recovery::Recoverable;
+use self::recovery::{LostBlock, TableBlocks};
 use super::catalog::Catalog;
 use super::delete_lists::{DeleteListCodec, list_paths};
 use super::entry::{BlockEntry, BlockOrigin, write_name};
@@ -38,7 +42,9 @@ pub struct CheckReport {
     /// Referenced blocks that are missing or corrupt.
     pub corrupt: Vec<CorruptBlock>,
     /// Intact unreferenced blocks with entries that are missing from the table.
-    pub recoverable: Vec<Arc<BlockEntry>>,
+    pub recoverable: Vec<Recoverable>,
+    /// The unreferenced files that were read, and have nothing that the table needs.
+    pub(super) needless: BTreeSet<String>,
     /// Blocks that a lost commit must have removed, because their rewritten versions are in the table.
     pub(super) superseded: Vec<String>,
     /// Corrupt unreferenced blocks.
@@ -75,7 +81,7 @@ pub struct CorruptBlock {
 pub enum Remedy {
     /// All rows are intact. The block is rewritten using this entry, which is reconstructed from its footer.
     Rewrite(Arc<BlockEntry>),
-    /// Recoverable blocks contain exactly the same entries and replace the block.
+    /// The recovered entries are exactly those of the block, and replace it.
     Replace,
     /// The block is removed and its entries are lost. Lists the affected streams if the footer is readable.
     Discard(Vec<Labels>),
@@ -110,7 +116,7 @@ impl CheckReport {
     /// gone too.
     pub(super) fn may_lack_blocks(&self) -> bool {
         let writes: BTreeSet<_> =
-            self.recoverable.iter().filter_map(|block| write_name(&block.path)).collect();
+            self.recoverable.iter().filter_map(|found| write_name(&found.block.path)).collect();
         (writes.len() as i64) < self.log.lost_commits
     }
 
@@ -123,7 +129,7 @@ impl CheckReport {
     fn discard_concurrent_changes(&mut self, later: &LogScan) {
         self.corrupt.retain(|corrupt| later.snapshot.block(&corrupt.block.path).is_some());
 
-        self.recoverable.retain(|block| {
+        self.recoverable.retain(|Recoverable { block, .. }| {
             let tombstone = later.tombstones.get(&block.path);
             let is_unchanged = later.snapshot.block(&block.path).is_none()
                 && tombstone == self.log.tombstones.get(&block.path);
@@ -133,27 +139,39 @@ impl CheckReport {
         });
     }
 
-    /// Marks lost blocks as [`Remedy::Replace`] where possible. Digests are additive, so equal sums prove
-    /// that a day's recoverable blocks contain the same entries as its lost blocks.
+    /// Marks lost blocks as [`Remedy::Replace`] where possible. Digests are additive, so equal sums prove that the
+    /// recovered entries are those of a lost block, or of all lost blocks of a day.
     fn mark_replaced(&mut self) {
-        let lost = self.corrupt.iter().filter(|corrupt| corrupt.is_lost());
-        let lost: Vec<_> = lost.map(|corrupt| corrupt.block.clone()).collect();
-        let mut found = self.recoverable.clone();
-        found.retain(|block| lost.iter().any(|lost| lost.overlaps(block)));
+        let lost: Vec<_> = self.lost().map(|corrupt| corrupt.block.clone()).collect();
+        for corrupt in self.corrupt.iter_mut().filter(|corrupt| corrupt.is_lost()) {
+            let block = &corrupt.block;
+            let shares = self.recoverable.iter().filter_map(|found| found.shares.get(&block.path));
 
-        for corrupt in &mut self.corrupt {
-            let date = corrupt.block.date;
-            if corrupt.is_lost() && digest_sum(&lost, date) == digest_sum(&found, date) {
+            let day: Vec<_> = lost.iter().filter(|lost| lost.date == block.date).collect();
+            let found =
+                self.recoverable.iter().filter(|found| day.iter().any(|lost| lost.overlaps(&found.block)));
+            let is_day_complete = digest_sum(day.iter().map(|lost| &lost.summary.digest))
+                == digest_sum(found.map(|found| &found.missing));
+
+            if is_day_complete || digest_sum(shares) == block.summary.digest.sum {
                 corrupt.remedy = Remedy::Replace;
             }
         }
     }
+
+    fn is_provably_complete(&self) -> bool {
+        let mut marked = self.clone();
+        marked.mark_replaced();
+        marked.lost().next().is_none()
+    }
+
+    fn lost(&self) -> impl Iterator<Item = &CorruptBlock> {
+        self.corrupt.iter().filter(|corrupt| corrupt.is_lost())
+    }
 }
 
-/// Adds up the digests of the `blocks` of one day.
-fn digest_sum(blocks: &[Arc<BlockEntry>], date: i32) -> u128 {
-    let day = blocks.iter().filter(|block| block.date == date);
-    day.map(|block| block.summary.digest.sum).fold(0, u128::wrapping_add)
+fn digest_sum<'a>(digests: impl Iterator<Item = &'a Digest>) -> u128 {
+    digests.map(|digest| digest.sum).fold(0, u128::wrapping_add)
 }
 
 impl Catalog {
@@ -201,16 +219,15 @@ impl Catalog {
                 log,
                 delete_list: None,
                 recoverable: Vec::new(),
+                needless: BTreeSet::new(),
                 unreadable: Vec::new(),
                 superseded: Vec::new(),
                 obsolete: Vec::new(),
             };
             Box::pin(self.check_blocks(tenant, &mut report, depth)).await?;
             let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
-            // A damaged table gets back all that can be found, even if it has yet to be archived or the clock is wrong.
-            let is_damaged = report.log.is_broken || !report.corrupt.is_empty();
-            let unneeded: &dyn Removal = if is_damaged { &*removal } else { &Union(&*removal, expiry) };
-            Box::pin(self.check_orphans(tenant, &mut report, files, depth, unneeded)).await?;
+            let mut report =
+                Box::pin(self.plan_recovery(tenant, report, &files, depth, &*removal, expiry)).await?;
 
             if report.log.is_broken {
                 report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;
@@ -220,6 +237,32 @@ impl Catalog {
             report.mark_replaced();
             Ok(Some(report))
         })
+    }
+
+    /// Adds the unreferenced `files` to `report`.
+    async fn plan_recovery(
+        &self,
+        tenant: &TenantId,
+        report: CheckReport,
+        files: &[DataFile],
+        depth: VerifyDepth,
+        deletes: &dyn Removal,
+        expiry: &dyn Removal,
+    ) -> Result<CheckReport> {
+        let removed = Union(deletes, expiry);
+        if !report.log.is_broken && report.corrupt.is_empty() {
+            return self.check_orphans(tenant, report, files, depth, &removed).await;
+        }
+
+        // A damaged table gets back all that can be found, even if it has yet to be archived or the clock is wrong.
+        let generous = self.check_orphans(tenant, report.clone(), files, depth, deletes).await?;
+        if generous.is_provably_complete() || generous.recoverable.is_empty() || report.log.is_broken {
+            return Ok(generous);
+        }
+
+        // The digests may prove that the expired entries had left before the loss.
+        let strict = self.check_orphans(tenant, report, files, depth, &removed).await?;
+        Ok(if strict.is_provably_complete() { strict } else { generous })
     }
 
     /// Returns false if the stream IDs prove that all `files` were written for other tenants.
@@ -285,7 +328,8 @@ impl Catalog {
         let intact = report.intact_blocks();
         let mut superseded = Vec::new();
         for block in &intact {
-            let others = intact.iter().chain(&report.recoverable);
+            let whole = report.recoverable.iter().filter(|found| found.selection.is_none());
+            let others = intact.iter().chain(whole.map(|found| &found.block));
             let rewrites: Vec<_> = others.filter(|other| may_be_rewrite(other, block)).cloned().collect();
             if !rewrites.is_empty() && self.is_provably_redundant(tenant, block, &rewrites, removal).await? {
                 superseded.push(block.path.clone());
@@ -406,11 +450,12 @@ impl Catalog {
     async fn check_orphans(
         &self,
         tenant: &TenantId,
-        report: &mut CheckReport,
-        mut files: Vec<DataFile>,
+        mut report: CheckReport,
+        files: &[DataFile],
         depth: VerifyDepth,
         removal: &dyn Removal,
-    ) -> Result<()> {
+    ) -> Result<CheckReport> {
+        let mut files = files.to_vec();
         files.retain(|file| report.log.snapshot.block(&file.path).is_none());
         // Examine the outputs of a rewrite first, so that its inputs are classified as redundant.
         files.sort_by_cached_key(|file| {
@@ -418,22 +463,33 @@ impl Catalog {
             Reverse(origin.map(|origin| (origin.delete_generation, origin.level, file.modified)))
         });
 
-        let mut blocks = TableBlocks { intact: report.intact_blocks(), lost: Vec::new() };
-        for corrupt in &report.corrupt {
-            match &corrupt.remedy {
+        let mut blocks = TableBlocks::default();
+        blocks.intact.extend(report.intact_blocks());
+        for CorruptBlock { block, remedy, .. } in &report.corrupt {
+            match remedy {
                 Remedy::Rewrite(file) => blocks.intact.push(file.clone()),
-                Remedy::Replace | Remedy::Discard(_) => blocks.lost.push(corrupt.block.clone()),
+                Remedy::Discard(streams) => {
+                    let mut streams = streams.clone();
+                    streams.sort();
+                    blocks.lost.0.push(LostBlock { block: block.clone(), streams });
+                }
+                // This remedy is chosen later.
+                Remedy::Replace => {}
             }
         }
 
         for file in files {
             let is_removed = report.log.tombstones.contains_key(&file.path);
             let examined =
-                Box::pin(self.examine_orphan(tenant, &file, report, &blocks, depth, removal)).await;
+                Box::pin(self.examine_orphan(tenant, &file, &report, &blocks, depth, removal)).await;
             match split_corruption(examined)? {
-                Checked::Intact(Orphan::Recoverable(orphan)) => {
-                    blocks.intact.push(orphan.clone());
-                    report.recoverable.push(orphan);
+                Checked::Intact(Some(recoverable)) => {
+                    blocks.add(&recoverable);
+                    report.recoverable.push(recoverable);
+                }
+                Checked::Intact(None) => {
+                    report.needless.insert(file.path.clone());
+                    report.obsolete.push(file);
                 }
                 // Corruption is no problem if a commit has removed the file, or if it was deleted during the check.
                 Checked::Corrupt(reason)
@@ -441,13 +497,13 @@ impl Catalog {
                 {
                     report.unreadable.push(UnreadableFile { path: file.path, reason });
                 }
-                Checked::Intact(Orphan::Obsolete) | Checked::Corrupt(_) => report.obsolete.push(file),
+                Checked::Corrupt(_) => report.obsolete.push(file),
             }
         }
-        Ok(())
+        Ok(report)
     }
 
-    /// Decides whether an unreferenced file has entries that the table needs.
+    /// Finds the entries of an unreferenced file that the table needs, if it has any.
     async fn examine_orphan(
         &self,
         tenant: &TenantId,
@@ -456,30 +512,38 @@ impl Catalog {
         blocks: &TableBlocks,
         depth: VerifyDepth,
         removal: &dyn Removal,
-    ) -> Result<Orphan> {
+    ) -> Result<Option<Recoverable>> {
         // A file that a commit has removed is normally obsolete. But if it overlaps a lost block, it may be an
-        // input of the compaction that wrote that block, and can then replace it.
+        // input of the compaction that wrote that block, and can then replace it. Its other entries are either in the
+        // table, or have left it on purpose.
+        let lost = || blocks.lost.0.iter().map(|lost| &lost.block);
         let is_removed = report.log.tombstones.contains_key(&file.path);
-        if is_removed && !blocks.lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
-            return Ok(Orphan::Obsolete);
+        if is_removed && !lost().any(|lost| Some(lost.date) == partition_date(&file.path)) {
+            return Ok(None);
         }
         let mut orphan = match self.describe_file(tenant, file).await {
-            Err(Error::Outdated { .. }) if is_removed => return Ok(Orphan::Obsolete),
+            Err(Error::Outdated { .. }) if is_removed => return Ok(None),
             described => described?,
         };
-        if is_removed && !blocks.lost.iter().any(|lost| lost.overlaps(&orphan)) {
-            return Ok(Orphan::Obsolete);
+        if is_removed && !lost().any(|lost| lost.overlaps(&orphan)) {
+            return Ok(None);
         }
 
         // The file may come from a table with a higher generation, and would then appear to have this table's
         // next delete requests applied already. Clamp its generation to prevent that.
         orphan.origin.delete_generation = orphan.origin.delete_generation.min(report.delete_generation);
+        let never_held_or_removed = Union(&blocks.lost, removal);
+        let removal: &dyn Removal = if is_removed { &never_held_or_removed } else { removal };
         if self.is_provably_redundant(tenant, &orphan, &blocks.intact, removal).await? {
-            return Ok(Orphan::Obsolete);
+            return Ok(None);
         }
 
         self.verify_block(tenant, &orphan, depth).await?;
-        Ok(Orphan::Recoverable(Arc::new(orphan)))
+        if report.log.is_broken && !is_removed {
+            // A lost commit has added the whole file, and has removed the blocks that it supersedes.
+            return Ok(Some(Recoverable::whole(Arc::new(orphan))));
+        }
+        Box::pin(self.find_missing(tenant, Arc::new(orphan), blocks, removal)).await
     }
 }
 
@@ -489,18 +553,6 @@ struct IntactList {
     generation: u64,
     content: Bytes,
     removal: Arc<dyn Removal>,
-}
-
-/// The blocks with which orphans are compared.
-struct TableBlocks {
-    intact: Vec<Arc<BlockEntry>>,
-    lost: Vec<Arc<BlockEntry>>,
-}
-
-enum Orphan {
-    /// The file has entries that are missing from the table.
-    Recoverable(Arc<BlockEntry>),
-    Obsolete,
 }
 
 /// A corrupt block whose remedy is still to be chosen.

@@ -3,7 +3,7 @@
 //! An *orphan* is a block file that the Delta log does not reference. It results either from a crash between
 //! upload and commit, or from a lost commit, and only its content distinguishes the two cases. An orphan is
 //! *redundant* if the table is missing none of its entries. Vacuum deletes redundant orphans. It quarantines
-//! the others, and a repair adds them to the table.
+//! the others, and a repair adds their missing entries to the table.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::block::{self, BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
 use crate::rewrite::{Removal, RowFilter};
 
 /// Rows compared per pass over the blocks. Each row takes 17 bytes of memory.
-const ROWS_PER_PASS: u64 = 2 << 20;
+pub(super) const ROWS_PER_PASS: u64 = 2 << 20;
 
 /// The footer of a block, with all its streams decoded.
 pub(super) struct OpenedBlock {
@@ -107,16 +107,19 @@ impl Catalog {
 
         // Slow path: compare the entries by hash, in passes over consecutive rows to bound the memory use.
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
-            let keys = self.retained_keys(tenant, orphan, &opened, removal, pass).await?;
-            if !Box::pin(self.contains_all_entries(tenant, &readable, keys)).await? {
+            let mut keys = self.retained_keys(tenant, orphan, &opened, removal, pass).await?;
+            for block in &readable {
+                Box::pin(self.subtract_entries(tenant, block, &mut keys)).await?;
+            }
+            if !keys.is_empty() {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Returns the [`entry_key`] of each row of one `pass` over `orphan` that `removal` retains.
-    async fn retained_keys(
+    /// Returns the [`entry_key`] of each row of one `pass` over `orphan` that `removal` retains, sorted and distinct.
+    pub(super) async fn retained_keys(
         &self,
         tenant: &TenantId,
         orphan: &BlockEntry,
@@ -145,38 +148,39 @@ impl Catalog {
                 Verdict::Check(filter) => filter.keeps(row.timestamp, row.line, row.metadata),
             };
             if is_retained {
-                keys.push(entry_key(stream, hash));
+                keys.push(entry_key(stream.id, hash));
             }
         });
         scan.await?;
+
+        keys.sort_unstable();
+        keys.dedup();
         Ok(keys)
     }
 
-    /// Returns true if each of `keys` is the [`entry_key`] of a row in `blocks`.
-    async fn contains_all_entries(
+    /// Removes the [`entry_key`] of each row of `block` from the sorted `keys`. After an error they are unchanged.
+    pub(super) async fn subtract_entries(
         &self,
         tenant: &TenantId,
-        blocks: &[&Arc<BlockEntry>],
-        mut keys: Vec<u128>,
-    ) -> Result<bool> {
-        keys.sort_unstable();
-        keys.dedup();
+        block: &BlockEntry,
+        keys: &mut Vec<u128>,
+    ) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
 
         let mut found = vec![false; keys.len()];
-        for block in blocks {
-            if !found.contains(&false) {
-                break;
+        let OpenedBlock { meta, streams } = self.open_streams(tenant, block).await?;
+        let search = self.scan_rows(tenant, &block.path, &meta, None, |row, hash| {
+            if let Ok(position) = keys.binary_search(&entry_key(streams[row.stream as usize].id, hash)) {
+                found[position] = true;
             }
+        });
+        search.await?;
 
-            let OpenedBlock { meta, streams } = self.open_streams(tenant, block).await?;
-            let search = self.scan_rows(tenant, &block.path, &meta, None, |row, hash| {
-                if let Ok(position) = keys.binary_search(&entry_key(&streams[row.stream as usize], hash)) {
-                    found[position] = true;
-                }
-            });
-            search.await?;
-        }
-        Ok(!found.contains(&false))
+        let mut found = found.into_iter();
+        keys.retain(|_| found.next() == Some(false));
+        Ok(())
     }
 
     /// Reads the footer of a block and decodes all its streams.
@@ -193,6 +197,6 @@ fn stream_verdict(removal: &dyn Removal, block: &BlockEntry, stream: &StreamInfo
 }
 
 /// Identifies an entry across streams. The entry hash alone does not cover the stream.
-fn entry_key(stream: &StreamInfo, hash: EntryHash) -> u128 {
-    hash.0 ^ u128::from(stream.id.0)
+pub(super) fn entry_key(stream: StreamId, hash: EntryHash) -> u128 {
+    hash.0 ^ u128::from(stream.0)
 }

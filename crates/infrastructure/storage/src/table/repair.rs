@@ -10,7 +10,7 @@ use object_store::ObjectStoreExt as _;
 use skald_model::TenantId;
 
 use super::catalog::Catalog;
-use super::check::{CheckReport, CorruptBlock, Remedy};
+use super::check::{CheckReport, CorruptBlock, Recoverable, Remedy};
 use super::commit::{AppendCommit, DataLossCommit, RewriteCommit};
 use super::delete_lists::DeleteListCodec;
 use super::entry::{BlockEntry, NewBlock};
@@ -32,6 +32,9 @@ pub const QUARANTINE_DIR: &str = Content::Quarantine.path();
 const QUARANTINE_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const WRITER: &str = "repair";
+
+/// The memory budget of a rewrite when a server repairs the log by itself.
+const AUTOMATIC_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Options for [`Catalog::repair`].
 #[derive(Clone, Debug)]
@@ -61,7 +64,7 @@ impl Catalog {
             self.quarantine(tenant, &list.path, options.now).await?;
             self.replace_delete_list(tenant, report.delete_generation, &list.replacement).await?;
         }
-        self.repair_log(tenant, report).await?;
+        self.repair_log(tenant, report, options).await?;
 
         let (lost, salvageable): (Vec<_>, Vec<_>) =
             report.corrupt.iter().partition(|corrupt| corrupt.is_lost());
@@ -91,10 +94,13 @@ impl Catalog {
 
         // If a compaction wrote a lost block, the operator may restore that compaction's input files from a
         // backup. Those files have tombstones, so vacuum would delete them again. The commit therefore also
-        // clears the tombstones of each lost block's day.
+        // clears the tombstones of each lost block's day. The files that the check has read keep theirs, or what
+        // they hold beside the recovered entries would count as missing.
         for path in report.log.tombstones.keys() {
             let is_lost_day = lost.iter().any(|corrupt| partition_date(path) == Some(corrupt.block.date));
-            if is_lost_day && report.recoverable.iter().all(|block| block.path != *path) {
+            let was_read = report.needless.contains(path)
+                || report.recoverable.iter().any(|found| found.block.path == *path);
+            if is_lost_day && !was_read {
                 paths.push(path.clone());
             }
         }
@@ -113,7 +119,9 @@ impl Catalog {
         options: &RepairOptions,
     ) -> Result<()> {
         let adds = match &corrupt.remedy {
-            Remedy::Rewrite(file) => self.reencode(tenant, file, options).await?,
+            Remedy::Rewrite(file) => {
+                self.reencode(tenant, file, Arc::new(KeepAll::default()), options).await?
+            }
             Remedy::Replace | Remedy::Discard(_) => Vec::new(),
         };
 
@@ -128,11 +136,12 @@ impl Catalog {
         Ok(())
     }
 
-    /// Writes the rows of `file` to new blocks.
+    /// Writes the rows of `file` that `removal` retains to new blocks.
     async fn reencode(
         &self,
         tenant: &TenantId,
         file: &Arc<BlockEntry>,
+        removal: Arc<dyn Removal>,
         options: &RepairOptions,
     ) -> Result<Vec<NewBlock>> {
         let fields = options.fields.clone();
@@ -141,13 +150,37 @@ impl Catalog {
         // corrupt bytes reach the new block.
         let options = RewriteOptions { sorted_run_position: None, ..defaults };
 
-        let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
-        let rewritten = Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?;
+        let rewritten = Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &removal, &options)).await?;
         Ok(rewritten.blocks)
     }
 
-    /// Makes the Delta log readable and adds the recoverable blocks. This step never removes entries.
-    async fn repair_log(&self, tenant: &TenantId, report: &CheckReport) -> Result<()> {
+    /// Returns blocks that hold exactly the recoverable entries, and uploads those that do not exist.
+    async fn extract_recoverable(
+        &self,
+        tenant: &TenantId,
+        report: &CheckReport,
+        options: &RepairOptions,
+    ) -> Result<Vec<NewBlock>> {
+        let mut blocks = Vec::new();
+        for Recoverable { block, selection, .. } in &report.recoverable {
+            match selection {
+                Some(selection) => {
+                    blocks.extend(self.reencode(tenant, block, selection.clone(), options).await?)
+                }
+                None => blocks.push(NewBlock::from(&**block)),
+            }
+        }
+        Ok(blocks)
+    }
+
+    /// Makes the Delta log readable and adds the recoverable entries. This step never removes entries.
+    async fn repair_log(
+        &self,
+        tenant: &TenantId,
+        report: &CheckReport,
+        options: &RepairOptions,
+    ) -> Result<()> {
+        let blocks = Box::pin(self.extract_recoverable(tenant, report, options)).await?;
         let table = self.table(tenant);
         let log = &report.log;
         if log.is_broken {
@@ -158,9 +191,12 @@ impl Catalog {
 
             // The log cannot be replayed, so the repaired state is published as a new starting point.
             let replaced = report.corrupt.iter().filter(|corrupt| corrupt.remedy == Remedy::Replace);
+            let entries = blocks.into_iter().map(|NewBlock { path, date, summary, origin, .. }| {
+                Arc::new(BlockEntry { path, date, summary, origin })
+            });
             let changes = Changes {
                 version: log.snapshot.version + 1,
-                adds: report.recoverable.clone(),
+                adds: entries.collect(),
                 removes: replaced.map(|c| c.block.path.clone()).chain(report.superseded.clone()).collect(),
                 // Record a fork: a lost commit may have added blocks that are also lost.
                 txns: vec![
@@ -178,8 +214,7 @@ impl Catalog {
             table.checkpoint_snapshot(&snapshot, log.tombstones.clone()).await?;
         }
 
-        if !report.recoverable.is_empty() {
-            let blocks = report.recoverable.iter().map(|block| NewBlock::from(&**block)).collect();
+        if !blocks.is_empty() {
             let commit = AppendCommit { blocks, app_id: WRITER.into(), app_version: None };
             self.commit_append(tenant, &commit).await?;
         }
@@ -211,7 +246,9 @@ impl Catalog {
             return Ok(());
         }
 
-        self.repair_log(tenant, &report).await?;
+        // Nothing is quarantined, so the time is unused.
+        let options = RepairOptions { fields: None, memory_bytes: AUTOMATIC_MEMORY_BYTES, now: 0 };
+        self.repair_log(tenant, &report, &options).await?;
         tracing::error!(
             %tenant,
             faults = report.log.errors.join("; "),

@@ -15,6 +15,7 @@ use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
 use super::merge::merge_table;
+use super::purpose::Expiry;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::searches::restore_searches;
 use super::tables::{CopyOutcome, TableCopy};
@@ -35,6 +36,7 @@ pub(crate) async fn copy_store(
     config: &Config,
     storage: &Storage,
     selected: &[String],
+    expiry: Expiry,
 ) -> Result<RestoreOutcome> {
     let source = Source::open(config, storage, selected).await?;
     if source.tenants.is_empty() && source.rules.is_empty() {
@@ -47,11 +49,9 @@ pub(crate) async fn copy_store(
 
     let location = config.common.storage.location();
     let target = stores::open(config, &config.common.storage, Access::Write).await?;
-    let is_empty = target.tenants().await?.is_empty();
-    begin_restore(&target, &source.tenants, &location).await?;
-    if is_empty {
-        Purpose::copy(&source.catalog, &target).await?;
-    }
+    let manifest = plan_restore(&target, &source.tenants, &location).await?;
+    source.admit_to(&target, &location, expiry).await?;
+    manifest.write(&target).await?;
     let failures = source.copy_to(config, &target).await?;
     Manifest::delete(&target).await?;
 
@@ -66,13 +66,19 @@ pub(crate) async fn copy_store(
 
 /// Adds the entries and rules of the `selected` tenants in `storage` to the configured store, which servers may be
 /// using, and prints progress.
-pub(crate) async fn merge_tenants(config: &Config, storage: &Storage, selected: &[String]) -> Result<()> {
+pub(crate) async fn merge_tenants(
+    config: &Config,
+    storage: &Storage,
+    selected: &[String],
+    expiry: Expiry,
+) -> Result<()> {
     let mut source = Source::open(config, storage, selected).await?;
     source.check_tables().await?;
 
     let location = config.common.storage.location();
     let target = Arc::new(stores::open(config, &config.common.storage, Access::Write).await?);
     ensure!(Manifest::read(&target).await?.is_none(), "cannot restore into {location}: it is a backup");
+    source.admit_to(&target, &location, expiry).await?;
 
     for tenant in &source.tenants {
         merge_table(&source.catalog, &target, &TenantId::new(tenant)?).await?;
@@ -132,6 +138,28 @@ impl<'a> Source<'a> {
             )?;
         }
         Ok(())
+    }
+
+    /// Gives an empty `target` the purpose of this store. Fails if archived entries would come under retention.
+    async fn admit_to(&self, target: &Catalog, location: &str, expiry: Expiry) -> Result<()> {
+        let Some(purpose) = Box::pin(Purpose::read(&self.catalog)).await? else { return Ok(()) };
+        let expiry = if self.continues_in(target).await? { Expiry::Allowed } else { expiry };
+
+        let certainty = if purpose == Purpose::Archive { "is" } else { "may be" };
+        let what = format!("the entries of {}, which {certainty} an archive", self.location);
+        expiry.admit(&what, purpose, target, location).await
+    }
+
+    /// Returns `true` if all tables are backups of those in `target`, so that their entries only return to where they were.
+    async fn continues_in(&self, target: &Catalog) -> Result<bool> {
+        for tenant in &self.tenants {
+            let tenant = TenantId::new(tenant)?;
+            let id = self.catalog.identify(&tenant).await?.id;
+            if id.is_none() || !target.identify(&tenant).await.is_ok_and(|table| table.id == id) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Copies the tables and rules. Returns the number of single objects that failed.
@@ -209,9 +237,9 @@ async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64)
     Ok(())
 }
 
-/// Marks `target` as restoring. Fails if the restore would overwrite data, unless an interrupted restore
-/// wrote that data.
-async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &str) -> Result<()> {
+/// Returns the manifest that marks `target` as restoring. Fails if the restore would overwrite data, unless an
+/// interrupted restore wrote that data.
+async fn plan_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &str) -> Result<Manifest> {
     let mut manifest = Manifest::read_or(target, ManifestState::Restoring).await?;
     ensure!(manifest.state == ManifestState::Restoring, "cannot restore into {location}: it is a backup");
 
@@ -226,7 +254,7 @@ async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &
             );
         }
     }
-    manifest.write(target).await
+    Ok(manifest)
 }
 
 /// Returns `true` if the tenant has a Delta log or a block.

@@ -10,7 +10,7 @@ use skald_storage::layout;
 use skald_storage::presence;
 
 use super::config_args::ConfigArgs;
-use crate::backup::{RestoreOutcome, copy_store, has_server_state, is_restoring, merge_tenants};
+use crate::backup::{ExpiryArgs, RestoreOutcome, copy_store, has_server_state, is_restoring, merge_tenants};
 use crate::stores::{self, Access};
 
 #[derive(Debug, Args)]
@@ -30,6 +30,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long = "tenant", value_name = "NAME")]
     tenants: Vec<String>,
     #[command(flatten)]
+    expiry: ExpiryArgs,
+    #[command(flatten)]
     config: ConfigArgs,
 }
 
@@ -43,11 +45,11 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
 
     // These futures are boxed because they are large.
     if !args.tenants.is_empty() && Box::pin(is_in_service(&config)).await? {
-        return Box::pin(merge_tenants(&config, &storage, &args.tenants)).await;
+        return Box::pin(merge_tenants(&config, &storage, &args.tenants, args.expiry.expiry())).await;
     }
     Box::pin(ensure_servers_stopped(&config)).await?;
 
-    match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
+    match Box::pin(copy_store(&config, &storage, &args.tenants, args.expiry.expiry())).await? {
         RestoreOutcome::Restored => Ok(()),
         RestoreOutcome::NothingFound => bail!("no backup found in {}", storage.location()),
     }

@@ -42,10 +42,10 @@ async fn describe(config: Config, tenants: &[String]) -> Result<String> {
         .context("runtime_config.file")?;
     let catalog = stores::open(&config, &config.common.storage, Access::Read).await?;
     let purpose = Purpose::read(&catalog).await?;
-    if purpose == Purpose::Unknown {
+    if purpose == Some(Purpose::Unknown) {
         return Ok(format!("nothing to remove: {}\n", skald_storage::purpose::SUSPENDED));
     }
-    if purpose == Purpose::Archive {
+    if purpose == Some(Purpose::Archive) {
         let location = config.common.storage.location();
         return Ok(format!(
             "nothing to remove: {location} is an archive, and retention never applies to one\n"

@@ -44,7 +44,7 @@ async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus)
         process.set_waiting_for(Some(format!("the copy of {from} to {to}")));
 
         // An empty selection copies all tenants. The future is boxed because it is large.
-        let copied = Box::pin(backup::copy_store(config, &previous, &[])).await;
+        let copied = Box::pin(backup::copy_store(config, &previous, &[], backup::Expiry::Refused)).await;
         copied.with_context(|| format!("failed to copy {from} to {to}"))?;
         tracing::warn!(
             directory = from,

@@ -54,10 +54,8 @@ pub(super) struct NodeContext {
     pub(super) delete_lists: Arc<DeleteLists>,
     /// Accepts, lists and cancels delete requests.
     pub(super) deletes: Arc<skald_removal::Service>,
-    /// Whether retention applies to this store.
-    pub(super) expires_entries: bool,
-    /// Whether retention is enabled, but the purpose of the store is unknown.
-    pub(super) is_retention_suspended: bool,
+    /// Whether retention is enabled. The catalog knows whether the store allows it.
+    pub(super) retention_enabled: bool,
     /// Keeps retention from deleting entries after the clock has jumped ahead.
     pub(super) clock_guard: Arc<ClockGuard>,
     /// The tables that receive expired entries, if this is a compactor and an archive is configured.
@@ -156,8 +154,11 @@ impl NodeContext {
             &registry,
         )?;
 
-        let purpose = Box::pin(Purpose::settle(&catalog)).await?;
-        let expires_entries = applies_retention(config, purpose);
+        Box::pin(catalog.follow_purpose()).await?;
+        if removal.retention_enabled {
+            watch_purpose(config, catalog.clone(), &announcements, &tasks);
+        }
+        let expires_entries = removal.retention_enabled && catalog.allows_retention();
         let max_jump = if expires_entries { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
 
@@ -172,8 +173,7 @@ impl NodeContext {
             store,
             audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
-            expires_entries,
-            is_retention_suspended: removal.retention_enabled && purpose == Purpose::Unknown,
+            retention_enabled: removal.retention_enabled,
             was_store_behind: !formats.is_current(),
             clock_guard: Arc::new(clock_guard),
             archive,
@@ -332,23 +332,39 @@ async fn prepare_store(
     Ok(())
 }
 
-/// Returns `true` if retention is enabled and the store is known to be live.
-fn applies_retention(config: &Config, purpose: Purpose) -> bool {
-    if !config.compactor.removal.retention_enabled {
-        return false;
+/// Ends retention in queries when a live store becomes an archive, and logs why retention does not apply.
+fn watch_purpose(config: &Config, catalog: Arc<Catalog>, announcements: &Announcements, tasks: &Tasks) {
+    let location = config.common.storage.location();
+    if !catalog.allows_retention() {
+        return log_ignored_retention(&catalog, &location);
     }
 
-    let location = config.common.storage.location();
-    match purpose {
-        Purpose::Live => {}
-        Purpose::Archive => tracing::warn!(
+    let mut listener = announcements.listen();
+    tasks.spawn_cancellable("store-purpose", async move {
+        while catalog.allows_retention() {
+            listener.changed().await;
+            // An empty store is left to the first query or flush, because a table may be half copied into it.
+            if catalog.purpose().is_some()
+                && let Err(error) = catalog.refresh_purpose().await
+            {
+                tracing::debug!(%error, "failed to read the purpose of the store");
+            }
+        }
+        log_ignored_retention(&catalog, &location);
+        std::future::pending::<()>().await;
+    });
+}
+
+fn log_ignored_retention(catalog: &Catalog, location: &str) {
+    if catalog.purpose() == Some(Purpose::Archive) {
+        tracing::warn!(
             location,
             "ignoring retention, because this store is an archive; if it is not, write the word live into its {}",
             purpose::PATH
-        ),
-        Purpose::Unknown => tracing::error!(location, "{}", purpose::SUSPENDED),
+        );
+    } else {
+        tracing::error!(location, "{}", purpose::SUSPENDED);
     }
-    purpose == Purpose::Live
 }
 
 async fn open_archive(config: &Config, targets: &Targets, live: &Catalog) -> Result<Option<Arc<Catalog>>> {

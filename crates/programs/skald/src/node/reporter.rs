@@ -13,6 +13,7 @@ use skald_rpc::health::{Condition, Fault, Inquiry, Report, Reporter};
 use skald_runtime::{Clock, Tasks};
 use skald_server_config::Config;
 use skald_storage::layout::Content;
+use skald_storage::purpose::Purpose;
 use skald_storage::store::instrumented::{Failure, FailureKind};
 use skald_storage::store::{MeteredStore, disk_space, is_nearly_full};
 use skald_storage::table::Catalog;
@@ -44,7 +45,7 @@ pub(super) struct ProcessReporter {
     replication_factor: usize,
     roles: Vec<Arc<dyn RunningRole>>,
     alarms: Alarms,
-    is_retention_suspended: bool,
+    retention_enabled: bool,
     catalog: Arc<Catalog>,
     tasks: Tasks,
 }
@@ -75,7 +76,7 @@ impl ProcessReporter {
             replication_factor: if replicates { config.common.replication_factor } else { 0 },
             roles: roles.running.clone(),
             alarms: context.alarms.clone(),
-            is_retention_suspended: context.is_retention_suspended,
+            retention_enabled: context.retention_enabled,
             catalog: context.catalog.clone(),
             tasks: context.tasks.clone(),
         }
@@ -92,7 +93,7 @@ impl ProcessReporter {
         if self.catalog.since_corrupt_block().is_some_and(|age| age < DAMAGE_LASTS) {
             conditions.push(Condition::new(Fault::BlockDamaged, ""));
         }
-        if self.is_retention_suspended {
+        if self.retention_enabled && self.catalog.purpose() == Some(Purpose::Unknown) {
             conditions.push(Condition::new(Fault::RetentionSuspended, ""));
         }
         for (setting, error) in self.tasks.reload_errors().lock().iter() {

@@ -130,3 +130,94 @@ fn live_store_without_a_recorded_purpose_still_expires() {
 
     assert_eq!(Server::start(data.path(), &RETENTION).all_lines().unwrap(), ["recent"]);
 }
+
+fn assert_keeps(data: &Path, line: &str) {
+    let server = start_compacting(data, &RETENTION);
+    server.wait_for_compaction_round();
+    assert_eq!(server.all_lines().unwrap(), [line]);
+}
+
+/// Returns a data directory on which a server has run without flushing anything.
+fn unused_store() -> tempfile::TempDir {
+    let data = tempfile::tempdir().unwrap();
+    start_compacting(data.path(), &RETENTION).terminate();
+    data
+}
+
+#[test]
+fn running_server_keeps_what_is_archived_to_its_store() {
+    for is_live in [false, true] {
+        let data = tempfile::tempdir().unwrap();
+        let reader = start_compacting(data.path(), &RETENTION);
+        if is_live {
+            reader.push_aged("new", 0, &["pushed"]).flush();
+        }
+        write_archive(data.path());
+
+        reader.wait_for_compaction_round();
+        assert_eq!(reader.all_lines().unwrap()[0], "archived", "live: {is_live}");
+    }
+}
+
+#[test]
+fn unused_store_keeps_the_archive_that_is_copied_into_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [archive, backup] = ["archive", "backup"].map(|name| dir.path().join(name));
+    write_archive(&archive);
+    assert_succeeds(&archive, &["backup", "--to", path_str(&backup)]);
+
+    let data = unused_store();
+    copy_dir(&archive.join("tables/fake"), &data.path().join("tables/fake"));
+    assert_keeps(data.path(), "archived");
+
+    let data = unused_store();
+    assert_succeeds(data.path(), &["restore", "--from", path_str(&backup), "--tenant=fake"]);
+    assert_keeps(data.path(), "archived");
+
+    let data = unused_store();
+    assert_succeeds(&archive, &["table", "export", "--into", path_str(&data.path().join("tables"))]);
+    assert_keeps(data.path(), "archived");
+
+    // A backup of 0.4 has no purpose.
+    fs::remove_file(backup.join(skald_storage::purpose::PATH)).unwrap();
+    let data = unused_store();
+    assert_succeeds(data.path(), &["restore", "--from", path_str(&backup)]);
+    assert_keeps(data.path(), "archived");
+}
+
+#[test]
+fn live_store_takes_archived_entries_only_with_consent() {
+    let dir = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| dir.path().join(name));
+    write_archive(&archive);
+    let server = Server::start(&data, &[]);
+    server.push_aged("new", 0, &["recent"]).flush();
+    server.terminate();
+
+    let [source, target] = [&archive, &data].map(|data| data.join("tables"));
+    let restore = ["restore", "--from", path_str(&source), "--tenant=fake"];
+    let export = ["table", "export", "--into", path_str(&target)];
+    assert_fails(&data, &restore, "pass --allow-expiry");
+    assert_fails(&archive, &export, "pass --allow-expiry");
+    assert_eq!(live_blocks(&data).len(), 1);
+
+    assert_succeeds(&data, &[&restore[..], &["--allow-expiry"]].concat());
+    assert_eq!(live_blocks(&data).len(), 2);
+    assert_succeeds(&archive, &[&export[..], &["--allow-expiry"]].concat());
+    assert_keeps(&data, "recent");
+}
+
+#[test]
+fn unused_store_expires_the_live_tenant_that_is_restored_into_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), &[]);
+    server.push_aged("a", 4, &["expired"]).push_aged("a", 0, &["recent"]).flush();
+    server.terminate();
+
+    let data = unused_store();
+    assert_succeeds(
+        data.path(),
+        &["restore", "--from", path_str(&dir.path().join("tables")), "--tenant=fake"],
+    );
+    assert_keeps(data.path(), "recent");
+}

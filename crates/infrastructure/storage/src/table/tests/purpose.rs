@@ -51,7 +51,7 @@ async fn store_is_live_only_if_every_table_proves_it() {
         let catalog = new_catalog(Arc::new(InMemory::new()));
         write_table(&catalog, "a", ingester, RECENT).await;
         write_table(&catalog, "b", app_id, times).await;
-        assert_eq!(Purpose::read(&catalog).await.unwrap(), expected, "{case}");
+        assert_eq!(Purpose::read(&catalog).await.unwrap(), Some(expected), "{case}");
     }
 }
 
@@ -59,9 +59,25 @@ async fn store_is_live_only_if_every_table_proves_it() {
 async fn later_flush_does_not_end_the_doubt() {
     let catalog = new_catalog(Arc::new(InMemory::new()));
     write_table(&catalog, "fake", "other", RECENT).await;
-    assert_eq!(Purpose::settle(&catalog).await.unwrap(), Purpose::Unknown);
+    assert_eq!(Purpose::settle(&catalog).await.unwrap(), Some(Purpose::Unknown));
 
     let commit = FlushCommit { blocks: Vec::new(), ..flush(&format!("{INGESTER_APP_PREFIX}0"), 1) };
     catalog.commit_flush(&tenant(), &commit).await.unwrap();
-    assert_eq!(Purpose::settle(&catalog).await.unwrap(), Purpose::Unknown);
+    assert_eq!(Purpose::settle(&catalog).await.unwrap(), Some(Purpose::Unknown));
+}
+
+#[tokio::test]
+async fn first_flush_makes_only_an_empty_store_live() {
+    for (has_foreign_table, expected) in [(false, Purpose::Live), (true, Purpose::Unknown)] {
+        let catalog = new_catalog(Arc::new(InMemory::new()));
+        catalog.follow_purpose().await.unwrap();
+        assert_eq!(Purpose::read(&catalog).await.unwrap(), None);
+
+        if has_foreign_table {
+            write_table(&new_catalog(catalog.store().clone()), "copied", "other", RECENT).await;
+        }
+        catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
+        assert_eq!(Purpose::read(&catalog).await.unwrap(), Some(expected));
+        assert_eq!(catalog.allows_retention(), !has_foreign_table);
+    }
 }

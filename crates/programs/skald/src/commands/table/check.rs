@@ -15,7 +15,7 @@ use skald_removal::{DELETE_LIST_CODEC, RemovalRules};
 use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::{Config, Overrides};
 use skald_storage::purpose::Purpose;
-use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
+use skald_storage::table::check::{CheckReport, CorruptBlock, Recoverable, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
 use super::TableArgs;
@@ -46,7 +46,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     let mut config = args.config.load()?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
-    if Purpose::read(&catalog).await? != Purpose::Live {
+    if Purpose::read(&catalog).await? != Some(Purpose::Live) {
         config.compactor.removal.retention_enabled = false;
     }
 
@@ -230,12 +230,17 @@ fn log_problems(report: &CheckReport) -> Vec<Problem<'_>> {
 
 fn block_problems(report: &CheckReport) -> Vec<Problem<'_>> {
     let mut problems = Vec::new();
-    for block in &report.recoverable {
-        let extent = describe_extent(block);
+    for Recoverable { block, missing, .. } in &report.recoverable {
+        let mut extent = describe_extent(block);
+        let mut remedy = "add the block to the table".to_owned();
+        if missing.count < block.summary.rows {
+            extent = format!("{} of its {extent}", missing.count);
+            remedy = "copy the missing entries to a new block".to_owned();
+        }
         problems.push(Problem {
             path: &block.path,
             description: format!("unreferenced, but contains entries missing from the table ({extent})"),
-            remedy: "add the block to the table".to_owned(),
+            remedy,
         });
     }
 
@@ -275,7 +280,7 @@ fn describe_remedy(corrupt: &CorruptBlock, report: &CheckReport) -> String {
 /// Returns `true` if an overlapping block may hold some entries of `block`, or if the Delta log is too corrupt
 /// to tell.
 fn may_have_copies(block: &BlockEntry, report: &CheckReport) -> bool {
-    let mut others = report.recoverable.iter().chain(&*report.snapshot().blocks);
+    let mut others = report.recoverable.iter().map(|found| &found.block).chain(&*report.snapshot().blocks);
     !report.log_errors().is_empty() || others.any(|other| other.path != block.path && other.overlaps(block))
 }
 

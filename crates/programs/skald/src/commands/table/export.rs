@@ -11,10 +11,11 @@ use skald_model::{TimeRange, Timestamp};
 use skald_removal::Resolver;
 use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::Overrides;
+use skald_storage::purpose::Purpose;
 use skald_storage::rewrite::ExportOptions;
 
 use super::{TableArgs, TableContext};
-use crate::backup::has_manifest;
+use crate::backup::{ExpiryArgs, has_manifest};
 use crate::data_dir::DataDir;
 use crate::stores::{self, Access};
 
@@ -34,6 +35,8 @@ pub(crate) struct ExportArgs {
     /// A configuration file whose common.storage is the destination.
     #[arg(long, value_name = "FILE")]
     into_config: Option<PathBuf>,
+    #[command(flatten)]
+    expiry: ExpiryArgs,
 }
 
 pub(super) async fn run(args: &ExportArgs) -> Result<()> {
@@ -51,6 +54,7 @@ pub(super) async fn run(args: &ExportArgs) -> Result<()> {
     }
     let target = stores::open(&config, &storage, Access::Write).await?;
     ensure!(!has_manifest(&target).await?, "cannot export into {destination}: it is a backup");
+    args.expiry.expiry().admit("an export", Purpose::Archive, &target, &destination).await?;
 
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .context("runtime_config.file")?;

@@ -44,7 +44,7 @@ pub(super) async fn create(
         context.catalog.clone(),
         context.limits.clone(),
         context.clock.clone(),
-        &skald_removal::Config { retention_enabled: context.expires_entries, ..removal.clone() },
+        removal,
         max_request_visibility_delay,
     );
 

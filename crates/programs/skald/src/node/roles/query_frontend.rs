@@ -31,7 +31,7 @@ pub(super) async fn create(
         tail_buffer_bytes: querier.tail_buffer_bytes,
         ingester_timeout,
         max_outstanding_per_tenant,
-        retention_enabled: context.expires_entries,
+        retention_enabled: context.retention_enabled,
         results_cache_bytes: query_range.results_cache_bytes(),
     };
 
