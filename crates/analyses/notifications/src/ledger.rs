@@ -128,7 +128,11 @@ impl Ledger {
     /// Returns its size, with the copies that a save makes.
     pub fn memory_bytes(&self) -> usize {
         let causes: usize = self.schedules.values().map(Schedule::cause_count).sum();
-        let items = self.kinds.len() + self.legacy_runs.len() + self.earlier_starts.len() + 2 * causes;
+        let items = self.kinds.len()
+            + self.legacy_runs.len()
+            + self.earlier_starts.len()
+            + self.schedules.len()
+            + causes;
         ITEM_BYTES * items + self.runs.memory_bytes()
     }
 }

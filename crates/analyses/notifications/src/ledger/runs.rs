@@ -314,7 +314,8 @@ impl Ledger {
             return None;
         }
 
-        let schedule = self.schedules.get_mut(&event.schedule?)?;
+        // The event of a run that has failed before may be yet to come.
+        let schedule = self.schedules.entry(event.schedule?).or_default();
         match run.status {
             Status::Succeeded => schedule.add_success(run.last.0),
             // Without a platform, a success may look like any other end. The next failure is then told at once.

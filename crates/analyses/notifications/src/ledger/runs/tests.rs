@@ -340,6 +340,12 @@ fn the_runs_of_a_schedule_count_in_the_order_of_their_ends() {
 }
 
 #[test]
+fn a_failure_that_arrives_after_a_later_success_holds_no_further_one_back() {
+    let ends = [(2, ""), (1, "a"), (3, "a")];
+    assert_eq!(messages(ends.map(|(minute, cause)| scheduled(minute, cause))), ["1", "3"]);
+}
+
+#[test]
 fn only_the_run_of_a_schedule_that_was_told_is_corrected() {
     let events = [
         scheduled(1, "a"),
