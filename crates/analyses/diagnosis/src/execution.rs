@@ -50,6 +50,7 @@ impl Executions {
         retries::link(&mut all, observed);
         let reused_at = jobs::mark_superseded(&mut all, loop_start);
         link_to_jobs(&mut all);
+        link_to_parents(&mut all);
         Some(Self { all, reused_at, observed })
     }
 
@@ -128,31 +129,54 @@ impl Executions {
         self.all.iter().enumerate().map(verdict).collect()
     }
 
-    /// Makes one incident of the failure of a job and that of its last failed command, which only the lines may show.
+    /// Returns when the last command has failed in each job that its platform has stopped much later. The lines until then do not
+    /// explain that stop.
+    pub fn earlier_failures(&self, statuses: &[Status]) -> BTreeMap<usize, Timestamp> {
+        let blames = self.blames(statuses);
+        let failures = self.last_failures(&blames, statuses).into_iter();
+        let is_own = |job: usize| self.all[job].report.state == State::Failed && blames[job] == Blame::Own;
+        failures.filter(|(job, _)| is_own(*job)).map(|(job, command)| (job, self.all[command].last)).collect()
+    }
+
+    /// Makes one incident of the problem of a command and that of the command or the job around it. Only the lines may show either.
     fn blames(&self, statuses: &[Status]) -> Vec<Blame> {
-        let mut last_failures = BTreeMap::new();
-        for (index, own) in self.all.iter().enumerate() {
-            let is_incident =
-                matches!(own.blame, Blame::Own | Blame::Loop { .. }) && statuses[index] == Status::Failed;
-            if is_incident
-                && own.latest_retry.is_none()
-                && let Some(job) = own.job
+        let mut blames = Vec::from_iter(self.all.iter().map(|own| own.blame));
+        // A command starts after its parent, so this goes from the inside out.
+        for (index, own) in self.all.iter().enumerate().rev() {
+            let culprit = if let Blame::Command(inner) = blames[index] { inner } else { index };
+            if let Some(parent) = own.parent
+                && self.is_lasting(culprit, &blames)
+                && statuses[index].is_incident()
+                && statuses[parent] == statuses[index]
+                && blames[parent] == Blame::Own
+                && !has_own_stop(&self.all[parent], own)
             {
-                let last = last_failures.entry(job).or_insert((own.last, index));
-                *last = (own.last, index).max(*last);
+                blames[parent] = Blame::Command(culprit);
             }
         }
 
-        let mut blames = Vec::from_iter(self.all.iter().map(|own| own.blame));
-        for (position, (_, command)) in last_failures {
-            let job = &self.all[position];
-            let is_own_stop =
-                describe_stop(&job.report).is_some() && !is_stopped_with(job, &self.all[command]);
-            if job.report.state == State::Failed && !is_own_stop {
-                blames[position] = Blame::Command(command);
+        for (job, command) in self.last_failures(&blames, statuses) {
+            if self.all[job].report.state == State::Failed
+                && !has_own_stop(&self.all[job], &self.all[command])
+            {
+                blames[job] = Blame::Command(command);
             }
         }
         blames
+    }
+
+    /// Returns the command of each job that has failed last, of those whose failure lasts.
+    fn last_failures(&self, blames: &[Blame], statuses: &[Status]) -> BTreeMap<usize, usize> {
+        let has_failed =
+            |index: &usize| statuses[*index] == Status::Failed && self.is_lasting(*index, blames);
+        let mut failures = Vec::from_iter((0..self.all.len()).filter(has_failed));
+        failures.sort_by_key(|index| self.all[*index].last);
+        failures.into_iter().filter_map(|index| Some((self.all[index].job?, index))).collect()
+    }
+
+    /// Returns `true` if a problem of that execution is its own incident, and no retry has ended it.
+    fn is_lasting(&self, index: usize, blames: &[Blame]) -> bool {
+        matches!(blames[index], Blame::Own | Blame::Loop { .. }) && self.all[index].latest_retry.is_none()
     }
 }
 
@@ -197,6 +221,20 @@ fn link_to_jobs(all: &mut [Execution]) {
             own.blame = Blame::Job(job);
         }
     }
+}
+
+/// Links each command to the one that has started it.
+fn link_to_parents(all: &mut [Execution]) {
+    let mut started = BTreeMap::new();
+    for (index, own) in all.iter_mut().enumerate().filter(|(_, own)| own.is_command()) {
+        own.parent = started.get(&own.launches[0].report.parent_command_id).copied();
+        started.insert(own.report.command_id.clone(), index);
+    }
+}
+
+/// Returns `true` if the platform has stopped `outer`, but not as its `command` failed.
+fn has_own_stop(outer: &Execution, command: &Execution) -> bool {
+    describe_stop(&outer.report).is_some() && !is_stopped_with(outer, command)
 }
 
 /// Returns `true` if the platform has stopped `job` as its `command` failed.

@@ -13,7 +13,7 @@ use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
 use skald_runs::watch::{Description, Examination};
 
 use crate::Novelty;
-use crate::incidents::{Matching, Stage};
+use crate::incidents::{Cause, Matching, Stage};
 use crate::lifecycle::{self, Milestone, Phase, Stamp, State};
 use crate::record::Record;
 
@@ -44,7 +44,7 @@ pub(crate) struct Draft {
 pub(crate) enum Need {
     /// It has had no event.
     Event,
-    /// Its event has been erased.
+    /// Its event has been erased, or has yet to resolve an incident that it supersedes.
     Rewrite,
     /// Its cause may have arrived.
     Review,
@@ -79,7 +79,7 @@ impl<'a> Batch<'a> {
         let Some(position) = self.matching.incidents[index] else { return Some(Need::Event) };
 
         let recorded = &self.record.incidents.0[position];
-        if recorded.is_erased {
+        if recorded.is_erased || !self.superseded(index).is_empty() {
             Some(Need::Rewrite)
         } else {
             let is_own = self.matching.verdicts[position] == Some(index);
@@ -93,17 +93,21 @@ impl<'a> Batch<'a> {
         let Some(problem) = verdict.problem else { return };
         let stamp = self.stamp(novelty, verdict.times.end - 1);
         let (position, role) = self.account_for(index, problem, description, stamp);
-        if role == Role::Mentions {
+        if role == Role::Mentions && self.superseded(index).is_empty() {
             return;
         }
 
         let has_ended = description.run.platform.as_ref().is_some_and(|platform| platform.state.is_final());
         let phase = Phase { status: verdict.status, has_ended, needs_action: false };
-        let kind = if role == Role::Explains { EventKind::Revised } else { phase.event_kind() };
         let recorded = self.record.incidents.0[position];
-        let mut draft = self.draft(kind, verdict, description, verdict.status, recorded.stamp);
-        draft.event.incident = Some(recorded.to_incident(true));
+        let (kind, stamp) = match role {
+            Role::Opens | Role::Restores => (phase.event_kind(), recorded.stamp),
+            Role::Explains | Role::Mentions => (EventKind::Revised, stamp),
+        };
+        let mut draft = self.draft(kind, verdict, description, verdict.status, stamp);
+        draft.event.incident = Some(recorded.to_incident(role != Role::Mentions));
         draft.event.is_aside = true;
+        self.supersede(&mut draft.event, index);
         draft.is_new_failure =
             role == Role::Opens && problem.kind == IncidentKind::Failed && novelty == Novelty::News;
         self.push(draft, novelty);
@@ -118,16 +122,20 @@ impl<'a> Batch<'a> {
         stamp: Stamp,
     ) -> (usize, Role) {
         let verdicts = &self.examination.verdicts;
+        let cause = Cause::new(&description.run, self.examination.entries);
         if let Some(position) = self.matching.incidents[index] {
             let recorded = &mut self.record.incidents.0[position];
             let is_own = self.matching.verdicts[position] == Some(index);
-            let was_erased = std::mem::take(&mut recorded.is_erased);
-            // A line that moves up when the cause is deleted is no news.
-            if is_own && !stamp.is_history && !was_erased && recorded.has_new_cause(description) {
-                recorded.explain(description, stamp);
+            let may_explain = is_own && !stamp.is_history && !description.is_provisional();
+            if may_explain && recorded.has_new_cause(&verdicts[index], cause) {
+                recorded.explain(cause, stamp);
                 return (position, Role::Explains);
             }
-            return (position, if was_erased { Role::Restores } else { Role::Mentions });
+            if recorded.is_erased {
+                recorded.restore(cause);
+                return (position, Role::Restores);
+            }
+            return (position, Role::Mentions);
         }
 
         let run = &description.run;
@@ -135,8 +143,9 @@ impl<'a> Batch<'a> {
             // The signature has the node's label, and nothing else.
             problem.id = IncidentId::new(&run.signature, problem.kind, 0, epoch_day(run.last.0).into());
         }
-        let position = self.record.incidents.open(&verdicts[index], problem, description, stamp);
-        self.matching.verdicts.push(Some(index));
+        let position =
+            self.record.incidents.open(&verdicts[index], problem, cause, description.cause_time, stamp);
+        self.matching.push(index);
         self.matching.incidents[index] = Some(position);
         if problem.is_shared {
             for (verdict, incident) in verdicts.iter().zip(&mut self.matching.incidents) {
@@ -203,6 +212,23 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Returns the positions of the open incidents whose place that of the execution at `index` has taken.
+    fn superseded(&self, index: usize) -> Vec<usize> {
+        let Some(own) = self.matching.incidents[index] else { return Vec::new() };
+        let incidents = &self.record.incidents.0;
+        let others = self.matching.about.get(&index).into_iter().flatten().copied();
+        others.filter(|other| incidents[*other].yields_to(&incidents[own])).collect()
+    }
+
+    /// Has `event` resolve them. The message of their successor is their correction.
+    fn supersede(&mut self, event: &mut RunEvent, index: usize) {
+        for position in self.superseded(index) {
+            let recorded = &mut self.record.incidents.0[position];
+            recorded.stage = Stage::Corrected;
+            event.resolves.push(recorded.id);
+        }
+    }
+
     /// Adds what the events of the whole run lack, which is in `phase`. The `resolved` incidents are over.
     pub(crate) fn add_state(&mut self, phase: Phase, resolved: &[usize], novelty: Novelty) {
         let Examination { description, verdicts, decisive, locator, .. } = self.examination;
@@ -229,6 +255,7 @@ impl<'a> Batch<'a> {
             (Some(Role::Opens | Role::Restores), _) => phase.event_kind(),
             (_, Some(kind)) => kind,
             (Some(Role::Explains), None) => EventKind::Revised,
+            (Some(Role::Mentions), None) if !self.superseded(*decisive).is_empty() => EventKind::Revised,
             (_, None) if !resolved.is_empty() && phase.has_ended => EventKind::Revised,
             (_, None) if !resolved.is_empty() => phase.event_kind(),
             (_, None) => return self.keep_fresh(phase),
@@ -252,6 +279,9 @@ impl<'a> Batch<'a> {
         draft.is_new_failure =
             role == Some(Role::Opens) && phase.status == Status::Failed && novelty == Novelty::News;
         self.correct(&mut draft.event, resolved);
+        if problem.is_some() {
+            self.supersede(&mut draft.event, *decisive);
+        }
 
         // A monitor that was late must still write the event of a hang that is over.
         let is_hang = matches!(phase.status, Status::Stalled | Status::Lost);

@@ -46,7 +46,7 @@ pub(crate) struct Recorded {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
     Open,
-    /// An event says that the run has gone on.
+    /// An event says that the run has gone on, or that another incident has taken its place.
     Corrected,
     /// That event has been erased, perhaps before anybody has read it.
     CorrectionErased,
@@ -56,19 +56,32 @@ pub(crate) enum Stage {
 
 /// The cause that was told.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Cause {
+pub(crate) struct Cause {
     signature: u64,
+    /// A hash of the end of its text, with the numbers that a signature leaves out.
+    detail: u64,
     confidence: Confidence,
-    /// The number of lines in which it was found.
-    lines: u64,
+    /// The number of lines and reports that the run had then.
+    entries: u64,
 }
 
 /// Which verdict each recorded incident is about, and the reverse.
+#[derive(Default)]
 pub(crate) struct Matching {
     /// By the position of the incident.
     pub(crate) verdicts: Vec<Option<usize>>,
     /// The incident that stands for the problem of each verdict.
     pub(crate) incidents: Vec<Option<usize>>,
+    /// The reverse of `verdicts`: all incidents that are about a verdict.
+    pub(crate) about: BTreeMap<usize, Vec<usize>>,
+}
+
+impl Matching {
+    /// Notes that a further incident is about the verdict at `index`.
+    pub(crate) fn push(&mut self, index: usize) {
+        self.about.entry(index).or_default().push(self.verdicts.len());
+        self.verdicts.push(Some(index));
+    }
 }
 
 impl Incidents {
@@ -80,18 +93,18 @@ impl Incidents {
             by_name.entry(verdict.execution.name()).or_default().push(index);
         }
 
-        let mut matching = Matching { verdicts: Vec::new(), incidents: vec![None; verdicts.len()] };
+        let mut matching = Matching { incidents: vec![None; verdicts.len()], ..Matching::default() };
         for (position, recorded) in self.0.iter().enumerate() {
             let namesakes = by_name.get(&recorded.execution.name()).into_iter().flatten().copied();
-            let own = recorded.nearest(namesakes, verdicts).map(|index| recorded.bearer(index, verdicts));
+            let nearest = recorded.nearest(namesakes, verdicts);
+            let own = nearest.map(|index| recorded.bearer(index, verdicts));
             matching.verdicts.push(own);
             // Lines alone can show the problems of several commands.
-            let is_same =
-                |verdict: &Verdict| recorded.command.zip(verdict.command).is_none_or(|(a, b)| a == b);
             if let Some(index) = own.filter(|index| {
                 recorded.stands_for(&verdicts[*index])
-                    && (!recorded.is_inferred() || is_same(&verdicts[*index]))
-            }) {
+                    && (!recorded.is_inferred() || recorded.may_share_command(&verdicts[*index]))
+            }) && (own == nearest || matching.incidents[index].is_none())
+            {
                 matching.incidents[index] = Some(position);
             }
         }
@@ -103,6 +116,12 @@ impl Incidents {
             *incident = shared.and_then(|problem| ids.get(&problem.id).copied()).or(*incident);
         }
         self.adopt_inferred(verdicts, &mut matching);
+        self.adopt_orphans(verdicts, &mut matching);
+        for (position, index) in matching.verdicts.iter().enumerate() {
+            if let Some(index) = index {
+                matching.about.entry(*index).or_default().push(position);
+            }
+        }
         matching
     }
 
@@ -117,7 +136,7 @@ impl Incidents {
                 .filter(is_reported)
                 .filter(|index| recorded.is_logged_by(&verdicts[*index], *index == 0));
             // Only a command is known to be the author even if it has no such problem.
-            let author = authors.clone().find(is_free).or_else(|| recorded.command.and(authors.next()));
+            let author = if recorded.command.is_some() { authors.next_back() } else { authors.find(is_free) };
 
             let Some(index) = author else { continue };
             if let Some(earlier) = matching.verdicts[position].replace(index) {
@@ -131,12 +150,37 @@ impl Incidents {
         }
     }
 
+    /// Gives an incident whose execution no longer has the problem to the one that has it instead. The lines of a job may turn out to be
+    /// copies of a command's, and only lines remain of an execution whose reports are deleted.
+    fn adopt_orphans(&self, verdicts: &[Verdict], matching: &mut Matching) {
+        let placed = BTreeSet::from_iter(matching.incidents.iter().flatten().copied());
+        let orphans = self.0.iter().enumerate().filter(|(position, _)| !placed.contains(position));
+        for (position, recorded) in orphans.filter(|(_, recorded)| !recorded.is_inferred()) {
+            let own = matching.verdicts[position].map(|index| &verdicts[index]);
+            let is_heir = |verdict: &Verdict| match own {
+                None => verdict.execution == ExecutionId::INFERRED && recorded.may_share_command(verdict),
+                Some(own) => own.command.is_none() && own.latest_retry.is_none() && verdict.command.is_some(),
+            };
+            let heir = verdicts.iter().zip(&matching.incidents).position(|(verdict, incident)| {
+                incident.is_none()
+                    && recorded.stands_for(verdict)
+                    && verdict.times.overlaps(recorded.first, recorded.opened_at)
+                    && is_heir(verdict)
+            });
+            if let Some(index) = heir {
+                matching.verdicts[position] = Some(index);
+                matching.incidents[index] = Some(position);
+            }
+        }
+    }
+
     /// Records a new incident of the execution of `verdict`, and returns its position.
     pub(crate) fn open(
         &mut self,
         verdict: &Verdict,
         problem: Problem,
-        description: &Description,
+        cause: Cause,
+        cause_time: Timestamp,
         stamp: Stamp,
     ) -> usize {
         let mut id = problem.id;
@@ -144,7 +188,6 @@ impl Incidents {
             id = id.successor();
         }
 
-        let cause_time = description.cause_time;
         let is_inferred = verdict.execution == ExecutionId::INFERRED;
         let times = if is_inferred { TimeRange::inclusive(cause_time, cause_time) } else { verdict.times };
         self.0.push(Recorded {
@@ -158,7 +201,7 @@ impl Incidents {
             first: times.start,
             last: times.end - 1,
             opened_at: stamp.time,
-            cause: Cause::new(&description.run, description.lines),
+            cause,
             has_follow_up: false,
         });
         self.0.len() - 1
@@ -179,7 +222,7 @@ impl Incidents {
         let is_corrected = |recorded: &&mut Recorded| {
             event.resolves.contains(&recorded.id) || (event.corrects.is_some() && event.execution.is_none())
         };
-        if event.corrects.is_some() {
+        if event.corrects.is_some() || !event.resolves.is_empty() {
             for recorded in self.0.iter_mut().filter(is_corrected) {
                 recorded.stage = Stage::Corrected;
             }
@@ -230,7 +273,7 @@ impl Recorded {
             first: incident.times.start,
             last: incident.times.end - 1,
             opened_at: incident.opened_at,
-            cause: Cause::new(&event.run, event.run.lines),
+            cause: Cause::new(&event.run, event.entries),
             // What release 0.4 has told is not told again with a better cause.
             has_follow_up: incident.is_follow_up || event.execution.is_none(),
         }
@@ -251,15 +294,23 @@ impl Recorded {
 
     /// Returns the verdict that stands for it, given the `index` of that on its execution.
     fn bearer(&self, index: usize, verdicts: &[Verdict]) -> usize {
-        if self.kind == IncidentKind::Failed { verdicts[index].delegate.unwrap_or(index) } else { index }
+        let has_it = |delegate: &usize| verdicts[*delegate].problem.is_some_and(|own| own.kind == self.kind);
+        let delegate = verdicts[index].delegate;
+        delegate.filter(|delegate| self.kind == IncidentKind::Failed || has_it(delegate)).unwrap_or(index)
     }
 
     /// Returns `true` if its cause may be a line of the execution of `verdict`. No execution precedes the one that `is_first`.
     fn is_logged_by(&self, verdict: &Verdict, is_first: bool) -> bool {
         let start = if is_first { Timestamp::MIN } else { verdict.times.start.minus(MAX_LINE_OFFSET) };
-        let end = if verdict.is_open { Timestamp::MAX } else { verdict.times.end.plus(MAX_LINE_OFFSET) };
+        // The label of a command outweighs its end, whose report may be missing.
+        let may_go_on = verdict.is_open || self.command.is_some();
+        let end = if may_go_on { Timestamp::MAX } else { verdict.times.end.plus(MAX_LINE_OFFSET) };
         (self.command.is_none() || self.command == verdict.command)
             && TimeRange::new(start, end).overlaps(self.first, self.last)
+    }
+
+    fn may_share_command(&self, verdict: &Verdict) -> bool {
+        self.command.zip(verdict.command).is_none_or(|(own, other)| own == other)
     }
 
     /// Returns `true` if it is the incident of the problem in `verdict`. One that is over can happen again, unless it was a retry that
@@ -290,23 +341,37 @@ impl Recorded {
         Cause::new(&description.run, 0).signature != self.cause.signature
     }
 
-    /// Returns `true` if entries have arrived that give it a better cause. Deleting lines gives none.
-    pub(crate) fn has_new_cause(&self, description: &Description) -> bool {
-        let new = Cause::new(&description.run, description.lines);
-        let is_better = new.lines > self.cause.lines
-            || (new.lines == self.cause.lines && new.confidence > self.cause.confidence);
-        let is_explained = self.cause.confidence == Confidence::Low || is_better;
-        self.awaits_cause()
-            && self.differs_from(description)
-            && new.confidence > Confidence::Low
-            && is_explained
+    /// Returns `true` if entries have arrived that give it a better `cause`, which is that of the execution of `verdict`.
+    pub(crate) fn has_new_cause(&self, verdict: &Verdict, cause: Cause) -> bool {
+        let has_moved = verdict.execution.name() != self.execution.name();
+        let differs =
+            cause.signature != self.cause.signature || (has_moved && cause.detail != self.cause.detail);
+        let is_better = cause.entries > self.cause.entries
+            || (cause.entries == self.cause.entries && cause.confidence > self.cause.confidence);
+        // A line that moves up when the cause is deleted is no news.
+        let is_explained = self.cause.confidence == Confidence::Low || (is_better && !self.is_erased);
+        self.awaits_cause() && differs && cause.confidence > Confidence::Low && is_explained
+    }
+
+    /// Returns `true` if the incident `other` of the same execution takes its place: a failure ends a hang, and two failures that were
+    /// told of different executions have turned out to be one.
+    pub(crate) fn yields_to(&self, other: &Self) -> bool {
+        self.is_open()
+            && other.kind == IncidentKind::Failed
+            && (self.kind != IncidentKind::Failed || self.execution.name() != other.execution.name())
     }
 
     /// Records its follow-up.
-    pub(crate) fn explain(&mut self, description: &Description, stamp: Stamp) {
-        self.cause = Cause::new(&description.run, description.lines);
+    pub(crate) fn explain(&mut self, cause: Cause, stamp: Stamp) {
+        self.restore(cause);
         self.has_follow_up = true;
         self.stamp = stamp;
+    }
+
+    /// Records that its erased event is written again, with the `cause` that remains.
+    pub(crate) fn restore(&mut self, cause: Cause) {
+        self.cause = cause;
+        self.is_erased = false;
     }
 
     /// Returns `true` if it is over, given the verdict on its `own` execution and the `status` of the latest start of that.
@@ -340,11 +405,12 @@ impl Recorded {
 }
 
 impl Cause {
-    fn new(run: &Run, lines: u64) -> Self {
+    pub(crate) fn new(run: &Run, entries: u64) -> Self {
         Self {
             signature: xxh3_64(run.signature.as_bytes()),
+            detail: xxh3_64(run.cause.rsplit(": ").next().unwrap_or_default().as_bytes()),
             confidence: run.confidence.unwrap_or(Confidence::Low),
-            lines,
+            entries,
         }
     }
 }

@@ -35,6 +35,8 @@ use crate::{Arrival, Backlogs, Novelty, Source};
 const WATCH_BYTES: usize = 1 << 10;
 /// Further runs wait in the backlog.
 const MAX_WATCHED_RUNS: usize = 20_000;
+/// Beyond that limit, there is room for this many runs that seem to have failed.
+const MAX_EXTRA_SUSPECTS: usize = 2000;
 /// Further streams are left to a search of their time ranges.
 const MAX_INBOX_STREAMS: usize = 50_000;
 /// The intervals after an event, and after any arrival, by which a checkpoint is saved. A later one only means more to catch up with.
@@ -167,13 +169,15 @@ impl Tenant {
                 continue;
             };
             let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
-            if (identity.is_declared
+            if identity.is_declared
                 || (arrival.has_step && !identity.is_service)
-                || self.watched.contains_key(&key))
-                && let Some(tracker) = self
-                    .admit(Tracker::new(Locator::new(&identity, labels, substream, arrival.times)), novelty)
+                || self.watched.contains_key(&key)
             {
-                tracker.add_arrival(&arrival, interval, now);
+                let mut new = Tracker::new(Locator::new(&identity, labels, substream, arrival.times));
+                new.is_suspect = arrival.has_alarm;
+                if let Some(tracker) = self.admit(new, novelty) {
+                    tracker.add_arrival(&arrival, interval, now);
+                }
             }
         }
     }
@@ -190,8 +194,10 @@ impl Tenant {
         let key = new.locator.key.clone();
         if let Some(watch) = self.watched.get_mut(&key) {
             watch.tracker.locator.widen(&new.locator);
+            watch.tracker.is_suspect |= new.is_suspect;
         } else {
-            let has_room = self.watched.len() < MAX_WATCHED_RUNS;
+            let has_room =
+                self.watched.len() < MAX_WATCHED_RUNS + if new.is_suspect { MAX_EXTRA_SUSPECTS } else { 0 };
             let memory = if has_room { self.context.watch_memory.try_reserve(WATCH_BYTES) } else { None };
             let Some(memory) = memory else {
                 self.backlogs.get_mut(novelty).add(new.locator.times());

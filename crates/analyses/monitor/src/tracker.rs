@@ -35,6 +35,8 @@ const SILENT_PERIOD: u32 = 6;
 const ROUTINE_PERIOD: u32 = 30;
 /// From this silence on, the status of a run can change without a line.
 const LONG_SILENCE: Duration = Duration::from_mins(5);
+/// If the monitor lags, a run that seems to have failed goes before the others that have waited up to this long.
+const HEAD_START: Duration = Duration::from_mins(30);
 /// A run that has ended is remembered for this long. Only while it is known to have trained does the crash of a pod count.
 const MEMORY: Duration = Duration::from_hours(2);
 const PROCESS_MEMORY: Duration = Duration::from_hours(24);
@@ -58,6 +60,8 @@ pub(crate) struct Tracker {
     doubtful_since: Timestamp,
     /// Whether it was only found again, and its events most likely account for all its entries.
     pub(crate) is_recheck: bool,
+    /// Whether it has logged an error or reported a change, which no event accounts for yet.
+    pub(crate) is_suspect: bool,
     /// How far the clock of its lines is behind, in nanoseconds.
     skew: i64,
     /// The timestamp of its newest line, and when that arrived.
@@ -162,6 +166,7 @@ impl Tracker {
 
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
         self.is_recheck = false;
+        self.is_suspect |= arrival.has_alarm;
         self.note_change(arrival.times);
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
@@ -179,7 +184,8 @@ impl Tracker {
         }
 
         self.measure_skew(arrival.times.end - 1, interval, now);
-        if self.examined_at == 0 && !arrival.has_alarm && self.is_news {
+        // Any other last line may be its end, which has to settle first.
+        if self.examined_at == 0 && !arrival.has_alarm && arrival.ends_with_step && self.is_news {
             self.request(now);
         }
         // Of the streams that one poll reports, any may have the end.
@@ -348,7 +354,11 @@ impl Tracker {
 
     /// Returns its place in the queue. Old lines that are found again make it due in the past, which must not starve the others.
     pub(crate) fn waiting_since(&self, interval: Duration) -> Timestamp {
-        self.due_at(interval).max(self.examined_at)
+        self.due_at(interval).max(self.examined_at).minus(if self.is_suspect {
+            HEAD_START
+        } else {
+            Duration::ZERO
+        })
     }
 
     /// Returns from when on the new `phase` of `run` can be believed. `has_peers` tells whether other trials log beside it.
@@ -391,6 +401,7 @@ impl Tracker {
         self.requested_at = held_until;
         self.held_at = held_until.and(self.held_at.or(Some(now)));
         self.is_recheck = false;
+        self.is_suspect &= held_until.is_some();
         let is_recent = |latest: Milestone| now.since(latest.stamp.time) < PROCESS_MEMORY;
         if self.records.len() > 1 {
             self.records.retain(|_, record| !record.has_ended() || record.latest.is_some_and(is_recent));

@@ -367,10 +367,15 @@ fn describe_run(
     notification.annotate("summary", summarize_run(event, reference.count, news));
 
     let category = run.category.map_or_default(|category| category.to_string());
-    let duration = run
-        .facts
-        .duration_seconds
-        .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
+    let is_one_of_several = run.total_executions > 1 && !run.command_id.is_empty();
+    let seconds = match event
+        .incident
+        .filter(|incident| is_one_of_several && incident.times.end > incident.times.start + SECOND)
+    {
+        Some(incident) => Some(incident.times.end.since(incident.times.start).as_secs_f64()),
+        None => run.facts.duration_seconds,
+    };
+    let duration = seconds.map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
     // The labels of an event have only what all its streams share.
     let pod = Labels::from_pairs((!run.pod.is_empty()).then_some(("pod", &*run.pod)));
 
@@ -378,7 +383,7 @@ fn describe_run(
         ("Cause: ", (event.is_incident() || run.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Restarts: ", (is_restart || run.own_restarts() > 0).then(|| run.restarts.to_string())),
         ("Verdict: ", run.describe_verdict()),
-        ("Command: ", (!run.command_id.is_empty()).then(|| describe_command(run))),
+        ("Command: ", is_one_of_several.then(|| describe_command(run))),
         ("", run.next.seen.map(|seen| seen.to_string())),
         // The cause of a run that cannot start already has the platform's words.
         ("", run.platform.as_ref().filter(|platform| !platform.needs_action).map(ToString::to_string)),

@@ -1,6 +1,6 @@
 //! The result of a diagnosis, without the lines that it has read.
 
-use skald_diagnosis::{Finding, Run, Status};
+use skald_diagnosis::{Execution, Finding, FindingKind, Run, Status};
 use skald_model::Timestamp;
 
 use crate::reader::Examined;
@@ -12,13 +12,12 @@ pub struct Description {
     pub run: Run,
     /// The same for readers who may not see the kernel logs, if one of those explains it.
     pub without_kernel: Option<Run>,
-    /// The number of lines among which its cause was looked for.
-    pub lines: u64,
     /// The time of its cause, or else of its last line.
     pub cause_time: Timestamp,
     /// See [`Diagnosis::kernel_fault`](skald_diagnosis::Diagnosis::kernel_fault).
     pub(crate) kernel_fault: Option<String>,
     pub(crate) findings: Vec<Finding>,
+    cause_kind: Option<FindingKind>,
     /// The command that has logged its cause, or empty.
     pub(crate) command: String,
 }
@@ -33,14 +32,33 @@ impl Description {
         let cause_time = diagnosis.findings.first().map_or(run.last.0, |cause| cause.time.0);
         let line = collected.evidence.lines.iter().find(|line| line.time == cause_time);
         Self {
-            lines: run.lines,
             cause_time,
             kernel_fault: diagnosis.kernel_fault.clone(),
             findings: diagnosis.findings.clone(),
+            cause_kind: diagnosis.findings.first().map(|cause| cause.kind),
             command: line.map_or_default(|line| line.source.command.clone()),
             run,
             without_kernel,
         }
+    }
+
+    /// Returns `true` if entries that are still on their way may well replace its cause: a silence may be a delay, and the NaN of a
+    /// command need not be why its job has failed.
+    pub fn is_provisional(&self) -> bool {
+        let is_job_of_commands =
+            self.run.command_id.is_empty() && (self.run.total_executions > 1 || !self.command.is_empty());
+        self.run.has_hung() || (is_job_of_commands && self.cause_kind == Some(FindingKind::Nan))
+    }
+
+    /// Names the command of an incident: the `execution` that has it, or without one the command that has logged the cause.
+    pub(crate) fn with_command(mut self, execution: Option<&Execution>) -> Self {
+        let command = execution.map_or(&self.command, |execution| &execution.report.command_id);
+        for run in [&mut self.run].into_iter().chain(&mut self.without_kernel) {
+            if run.is_incident() {
+                run.command_id.clone_from(command);
+            }
+        }
+        self
     }
 
     /// Returns the description of a run whose status and cause are those of `execution`.

@@ -88,6 +88,8 @@ pub struct Pages {
     /// What is left to do, last first.
     pending: Vec<(Search, Part)>,
     puts_failures_first: bool,
+    /// What the last page was searched for.
+    last: Option<Search>,
     reach: Option<Reach>,
     /// The labels that the streams have had, of those that identify runs.
     keys: BTreeSet<&'static str>,
@@ -141,6 +143,7 @@ impl Pages {
             selection,
             pending: vec![(Search::Airflow, Part::default()), (Search::Streams, Part::default())],
             puts_failures_first: true,
+            last: None,
             reach: None,
             keys: BTreeSet::new(),
         }
@@ -153,6 +156,7 @@ impl Pages {
     /// See [`Analyzer::summarize`]. The pages must not be used after an error.
     pub async fn next(&mut self) -> Result<Option<Vec<Found>>> {
         let Some((search, part)) = self.pending.pop() else { return Ok(None) };
+        self.last = Some(search);
         let mut chosen = part.entries(&self.selection);
         if search == Search::Failures {
             chosen = chosen.with_stages(&any_word(&FAILURE_WORDS));
@@ -190,6 +194,11 @@ impl Pages {
             }
             runs => runs.map(Some),
         }
+    }
+
+    /// Returns `true` if the runs of the last page came first because they seem to have failed.
+    pub fn has_failures(&self) -> bool {
+        self.last == Some(Search::Failures)
     }
 
     /// Returns the pages in any order, so that each stream is counted once.

@@ -178,7 +178,12 @@ impl Evaluator {
         let described = self.analyzer.compute(move |_| Ok((Description::new(&examined, named), examined)));
         let (whole, examined) = described.await?;
         let Some((executions, memory)) = executions else {
-            return Ok(Evaluation { diagnoser, examined, description: whole, survey: None });
+            return Ok(Evaluation {
+                diagnoser,
+                examined,
+                description: whole.with_command(None),
+                survey: None,
+            });
         };
 
         let mut survey = Survey::new(&diagnoser, executions, memory);
@@ -187,7 +192,7 @@ impl Evaluator {
         let decisive = survey.decisive.and_then(|index| survey.descriptions.get(&index));
         let mut description = match decisive.filter(|own| own.run.is_incident()) {
             Some(own) => whole.decided_by(own),
-            None => whole,
+            None => whole.with_command(survey.decisive.map(|index| &survey.executions.all()[index])),
         };
         description.run.executions = summaries;
         description.run.total_executions = survey.total();

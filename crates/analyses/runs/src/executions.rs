@@ -9,7 +9,8 @@ use std::sync::Arc;
 use skald_analysis::Selection;
 use skald_analysis::memory::Reservation;
 use skald_diagnosis::{
-    Execution, ExecutionId, ExecutionSummary, Executions, MIN_HANG_TIME, Rfc3339, Status, Verdict, Window,
+    Execution, ExecutionId, ExecutionSummary, Executions, MIN_HANG_TIME, RETRY_GRACE, Rfc3339, Status,
+    Verdict, Window,
 };
 use skald_formats::state_report::COMMAND_LABEL;
 use skald_model::time::TimestampExt as _;
@@ -47,6 +48,8 @@ pub(crate) struct Survey {
     pub(crate) decisive: Option<usize>,
     /// How many were not diagnosed, although their lines may change their status.
     pub(crate) unread: usize,
+    /// See [`Executions::earlier_failures`].
+    earlier_failures: BTreeMap<usize, Timestamp>,
     /// See [`Executions::main`].
     main: usize,
     /// Whether lines have the label of their command. If none has, times tell the lines of the commands apart.
@@ -68,6 +71,7 @@ impl Survey {
             descriptions: BTreeMap::new(),
             decisive: None,
             unread: 0,
+            earlier_failures: BTreeMap::new(),
             has_labels: streams.any(|labels| labels.get(COMMAND_LABEL).is_some()),
             _memory: memory,
         }
@@ -87,6 +91,8 @@ impl Survey {
             diagnoser.run.candidate.streams.iter().filter_map(|labels| labels.get(COMMAND_LABEL));
         if self.statuses.len() > 1 || commands.any(|id| id != own) {
             self.diagnose_suspects(diagnoser, depth, known).await?;
+            self.earlier_failures = self.executions.earlier_failures(&self.statuses);
+            self.descriptions.retain(|index, _| !self.earlier_failures.contains_key(index));
             self.decisive = self.worst(&self.verdicts(""));
         }
         match self.decisive {
@@ -201,14 +207,14 @@ impl Survey {
     }
 
     /// Returns the current execution with the worst incident, and among equals the one that has ended first. Returns `None` if that is
-    /// the job itself.
+    /// the job itself, and all lines of the run may explain it.
     fn worst(&self, verdicts: &[Verdict]) -> Option<usize> {
         let all = self.executions.all();
         let incidents =
             (0..all.len()).filter(|index| all[*index].is_current() && verdicts[*index].problem.is_some());
         let worst =
             incidents.min_by_key(|index| (self.statuses[*index], !self.is_whole(*index), all[*index].last));
-        worst.filter(|index| !self.is_whole(*index))
+        worst.filter(|index| !self.is_whole(*index) || self.earlier_failures.contains_key(index))
     }
 
     /// Gives the status of the `whole` run to the execution that it is about.
@@ -256,6 +262,9 @@ impl Survey {
         let own = &self.executions.all()[index];
         let Selection { query, range } = &diagnoser.lines;
         let mut range = range.intersect(&self.executions.line_times(index, self.has_label(own)));
+        if let Some(failure) = self.earlier_failures.get(&index) {
+            range.start = range.start.max(failure.plus(RETRY_GRACE));
+        }
         if range.is_empty() {
             range = own.times();
         }

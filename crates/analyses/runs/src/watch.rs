@@ -6,7 +6,7 @@ use std::time::Duration;
 use skald_analysis::Analyzer;
 use skald_diagnosis::identity::is_airflow;
 use skald_diagnosis::{ExecutionId, IncidentId, IncidentKind, Job, Problem, Run, Status, Verdict};
-use skald_formats::state_report::REPEAT_INTERVAL;
+use skald_formats::state_report::{COMMAND_LABEL, REPEAT_INTERVAL};
 use skald_model::limits::TenantLimits;
 use skald_model::time::{TimestampExt as _, epoch_day};
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp};
@@ -71,7 +71,7 @@ pub struct Examination {
     pub is_complete: bool,
     /// Whether some of its several executions still wait or run.
     pub has_open_executions: bool,
-    /// See [`Job::retries`].
+    /// How many of the restarts in its lines can be starts of commands, whose reports may be late.
     pub retries: usize,
     uses_accounting: bool,
     source: Option<Box<Source>>,
@@ -130,11 +130,12 @@ impl Trial<'_> {
         let run = &description.run;
         let locator = Locator { last: locator.last.max(run.last.0), ranks: run.ranks, ..locator.clone() };
         let job = examined.collected.evidence.job();
+        let commands = BTreeSet::from_iter(candidate.streams.iter().filter_map(|own| own.get(COMMAND_LABEL)));
         let mut examination = Examination {
             observed: job.map(|job| job.observed),
             entries: candidate.extent.lines,
             is_complete: true,
-            retries: job.map_or(0, Job::retries),
+            retries: job.map_or(0, Job::retries).max(commands.len().saturating_sub(1)),
             uses_accounting,
             description: abridge(description, &locator),
             locator,
@@ -169,10 +170,6 @@ impl Examination {
             }
         } else {
             // Its reports may be yet to arrive.
-            let Description { run, command, .. } = &mut self.description;
-            if run.is_incident() {
-                run.command_id.clone_from(command);
-            }
             self.decisive = self.verdicts.len();
             self.verdicts.push(self.infer(&name, survey.is_none()));
         }

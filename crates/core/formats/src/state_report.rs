@@ -75,6 +75,9 @@ pub struct StateReport {
     /// A command that is started again keeps its `part`, and should get a new `command_id`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub command_id: String,
+    /// The `command_id` of the command that has started that one, and whose output includes its output.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub parent_command_id: String,
     /// Whether that command works together with others, whose lines may explain its failure.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_peers: bool,
@@ -222,6 +225,7 @@ impl StateReport {
             &mut self.message,
             &mut self.part,
             &mut self.command_id,
+            &mut self.parent_command_id,
             &mut self.name,
             &mut self.schedule,
             &mut self.owner,
@@ -360,6 +364,7 @@ mod tests {
             message: text(),
             part: text(),
             command_id: text(),
+            parent_command_id: text(),
             name: text(),
             schedule: text(),
             owner: text(),

@@ -115,10 +115,14 @@ pub(super) fn link(all: &mut [Execution], observed: Timestamp) {
         positions.sort_by_key(|position| all[*position].attempt);
         let latest = *positions.last().expect("a job has an execution");
         for &[position, next] in positions.array_windows() {
-            let start = all[next].start();
+            let (failed, next) = (&all[position], &all[next]);
+            let is_requeued =
+                next.attempt > failed.attempt && next.times().start.since(failed.last) <= SHUTDOWN_TIME;
+            let is_restarted = next.start().is_some_and(|start| start.since(failed.last) <= GRACE);
+
             let own = &mut all[position];
             own.latest_retry = Some(latest);
-            if !own.report.state.is_final() || start.is_some_and(|start| start.since(own.last) <= GRACE) {
+            if !own.report.state.is_final() || is_requeued || is_restarted {
                 own.blame = Blame::Retried;
             }
         }

@@ -29,6 +29,8 @@ pub struct Execution {
     pub(super) blame: Blame,
     /// The position of the platform's job in which it is a command.
     pub(super) job: Option<usize>,
+    /// The position of the command that has started it.
+    pub(super) parent: Option<usize>,
     /// Whether another job has taken the run over.
     pub(super) is_superseded: bool,
     /// Whether it is known to be over, even if it has not said so.
@@ -159,6 +161,7 @@ impl Execution {
             attempt,
             blame: Blame::Own,
             job: None,
+            parent: None,
             is_superseded: false,
             is_cut_off: false,
         }

@@ -11,7 +11,7 @@ pub struct Verdict {
     /// The execution.
     pub execution: ExecutionId,
     /// The position of the verdict that stands for its failure: that on the job around a terminated command, or on the command with which
-    /// a job has failed. The two are one incident, whichever is reported first.
+    /// a job or another command has failed. The two are one incident, whichever is reported first.
     pub delegate: Option<usize>,
     /// The [hash](Self::hash_command) of its command.
     pub command: Option<u64>,

@@ -173,8 +173,20 @@ impl Job {
                 starts.insert(host, second.saturating_mul(SECOND));
             }
         }
-        starts.extend(self.launch.map(|time| ("", time)));
+        starts.extend(self.launch.max(self.replaced_at()).map(|time| ("", time)));
         starts
+    }
+
+    /// Returns when the parts began that have replaced a failed one and have not failed themselves, if nobody reports on their job.
+    fn replaced_at(&self) -> Option<Timestamp> {
+        let is_plain =
+            |part: &StateReport| Subject::new(part) == Subject::Part && part.platform != KUBERNETES;
+        if self.failed_part.is_some() || !self.current.iter().all(is_plain) {
+            return None;
+        }
+        let start = self.current.iter().map(|part| part.start_second).min()??;
+        let is_replaced = |part: &StateReport| is_failed_part(part) && part.start_second < Some(start);
+        self.past.iter().any(is_replaced).then(|| start.saturating_mul(SECOND))
     }
 
     /// Returns `true` for a line of an attempt or a command that began after the run's fate was decided.

@@ -117,6 +117,29 @@ fn a_requeue_excuses_only_the_failure_that_it_follows() {
 }
 
 #[test]
+fn a_job_that_is_requeued_within_two_minutes_is_no_incident() {
+    for (second, expected) in [(130, 0), (131, 1)] {
+        let requeue = changed(job(second, State::Waiting, ""), |report| {
+            report.attempt = 1;
+            report.start_second = None;
+        });
+        assert_eq!(incidents([job(10, State::Failed, "NODE_FAIL"), requeue]).len(), expected, "{second}");
+    }
+}
+
+#[test]
+fn a_script_fails_as_one_with_the_command_that_it_has_started() {
+    let inside = |parent: &str, name, start, state| {
+        changed(command("7", name, start, state), |report| report.parent_command_id = parent.into())
+    };
+    let script = || command("7", "a", 1, State::Failed);
+    let nested = [script(), inside("a-1", "b", 2, State::Failed), inside("b-2", "c", 3, State::Failed)];
+    assert_eq!(incidents(nested.into_iter().chain([job(9, State::Failed, "FAILED")])), [3]);
+    assert_eq!(incidents([script(), inside("a-1", "b", 2, State::Succeeded)]), [1]);
+    assert_eq!(incidents([script(), inside("other", "b", 2, State::Failed)]), [1, 2]);
+}
+
+#[test]
 fn a_pod_is_an_incident_only_if_nobody_reports_on_its_job_or_replaces_it() {
     let pod =
         |name, start, state| changed(command("7", name, start, state), |report| report.command_id.clear());

@@ -125,7 +125,7 @@ fn each_change_has_one_event() {
         "stalled stalled 10 #0",
         "resumed running 601 -0",
         "stalled stalled 611 #1",
-        "ended failed 612 #2",
+        "ended failed 612 #2 -1",
         "revised failed 613 #2",
     ];
     assert_eq!(story(runs), expected);

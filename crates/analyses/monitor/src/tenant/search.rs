@@ -15,7 +15,7 @@ use skald_runs::{Found, Pages, RunKey};
 use skald_storage::table::Imports;
 use tokio::time::Instant;
 
-use super::{MAX_WATCHED_RUNS, SAVE_AFTER_EVENT, Tenant, UPKEEP, is_transient};
+use super::{MAX_EXTRA_SUSPECTS, MAX_WATCHED_RUNS, SAVE_AFTER_EVENT, Tenant, UPKEEP, is_transient};
 use crate::health::Trouble;
 use crate::tracker::Tracker;
 use crate::{Backlogs, Novelty};
@@ -156,13 +156,15 @@ impl Tenant {
                 search.ends = Some(self.recorded_ends(search.range).await?);
             }
             while let Some(found) = search.found.pop() {
-                if !self.watched.contains_key(&found.locator.key) && !self.make_room() {
+                let is_suspect = search.pages.has_failures();
+                let has_room = is_suspect && self.watched.len() < MAX_WATCHED_RUNS + MAX_EXTRA_SUSPECTS;
+                if !has_room && !self.watched.contains_key(&found.locator.key) && !self.make_room() {
                     search.found.push(found);
                     return Ok(Progress::Paused);
                 }
                 let end = search.ends.as_ref().and_then(|ends| *ends.get(&found.locator.key)?);
                 let is_imported = self.is_imported(&found, &search.imports);
-                self.track(found, end, if is_imported { Novelty::History } else { novelty });
+                self.track(found, end, if is_imported { Novelty::History } else { novelty }, is_suspect);
             }
 
             let Some(page) = search.pages.next().await? else { return Ok(Progress::Done) };
@@ -207,7 +209,7 @@ impl Tenant {
     }
 
     /// Watches a run, unless its recorded `end` accounts for what was found.
-    fn track(&mut self, found: Found, end: Option<End>, novelty: Novelty) {
+    fn track(&mut self, found: Found, end: Option<End>, novelty: Novelty, is_suspect: bool) {
         let Found { locator, lines, entries, .. } = found;
         let has_reports = entries > lines;
         let is_covered = end.is_some_and(|end| {
@@ -232,7 +234,9 @@ impl Tenant {
         let now = self.now();
         let interval = self.context.interval;
         let times = locator.times();
-        if let Some(tracker) = self.admit(Tracker::new(locator), novelty) {
+        let mut new = Tracker::new(locator);
+        new.is_suspect = is_suspect;
+        if let Some(tracker) = self.admit(new, novelty) {
             tracker.is_recheck = is_covered && (tracker.is_recheck || !is_watched);
             tracker.add_found(times, interval, now);
         }

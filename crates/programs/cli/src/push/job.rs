@@ -63,6 +63,10 @@ pub(crate) fn supervise(args: &Args, configure_process: fn()) {
     }
 
     let identity = Identity::for_process(words);
+    let command_id = transcript::first_report(&args.input, &identity).command_id;
+    if !command_id.is_empty() {
+        command.env(identity::PARENT_VARIABLE, command_id);
+    }
     skald_supervisor::supervise(command, |feed| {
         configure_process();
         if let Err(error) = run_shipper(args, identity, &feed) {
@@ -91,7 +95,7 @@ async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
         Err(_) => ServerLimits::default(),
     };
     let mut slurm = Controller::new(identity.report.attempt);
-    let mut transcript = Transcript::new(&args.input, limits, identity);
+    let mut transcript = Transcript::new(&args.input, limits, &identity);
 
     outlet.send(feed, judge, &mut transcript, &mut slurm).await?;
     let marker = spools.volunteer();

@@ -421,6 +421,29 @@ fn a_name_that_is_used_again_is_a_new_run() {
 }
 
 #[test]
+fn the_exception_of_one_execution_is_not_the_cause_of_a_later_one() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let origin = now() / SECOND - 900;
+    let report = |job: &str, start: i64, end: i64, mut report: Value| {
+        report["id"] = json!(job);
+        report["start_second"] = json!(origin + start);
+        let labels = json!({"job_id": job, "stream": "run_state"});
+        server.push_lines(&labels, (origin + end) * SECOND, SECOND, [report.to_string()]);
+    };
+
+    server.push_lines(&json!({"job_id": "replaced"}), (origin + 5) * SECOND, 1, TRACEBACK);
+    report("replaced", 0, 6, json!({"part": "a", "state": "failed"}));
+    report("replaced", 9, 20, json!({"part": "b", "state": "succeeded"}));
+    assert_eq!(server.diagnosis("replaced")["status"], "succeeded");
+
+    server.push_lines(&json!({"job_id": "slow", "command_id": "a"}), (origin + 5) * SECOND, 1, TRACEBACK);
+    report("slow", 1, 6, json!({"part": "a", "command_id": "a", "state": "failed"}));
+    report("slow", 0, 600, json!({"platform": "Slurm", "state": "failed", "reason": "TIMEOUT"}));
+    let executions = server.diagnosis("slow")["executions"].as_array().unwrap().clone();
+    assert_eq!(columns(&executions, &["cause"]), ["reached its time limit (TIMEOUT)", TRACEBACK[2]]);
+}
+
+#[test]
 fn the_lines_of_a_sidecar_do_not_explain_a_run() {
     let (_dir, server) = Server::start_temp(&[]);
     let push = |container: &str, stream: &str, age: i64, line: String| {
@@ -470,8 +493,9 @@ fn a_command_that_hangs_beside_a_busy_one_stalls_the_job() {
         let run = server.diagnosis(job);
         assert_eq!(run["status"], status, "{job}: {}", run["cause"]);
     }
-    let cause = &server.diagnosis("hangs")["cause"];
-    assert!(cause.as_str().unwrap().ends_with("after step 99 (command_id quiet)"), "{cause}");
+    let run = server.diagnosis("hangs");
+    assert!(run["cause"].as_str().unwrap().ends_with("after step 99"), "{run}");
+    assert_eq!(run["command_id"], "quiet");
 }
 
 #[test]

@@ -14,6 +14,8 @@ use skald_model::{Labels, Timestamp};
 use skald_runtime::{Clock as _, SystemClock, env_var};
 use xxhash_rust::xxh3::xxh3_64;
 
+/// Gives a command the `command_id` of the one around it. With the prefix `SKALD_`, a server would take it for a setting.
+pub(super) const PARENT_VARIABLE: &str = "_SKALD_COMMAND_ID";
 /// The variables of a rank and of the number of ranks, innermost launcher first.
 const RANK_VARIABLES: [[&str; 2]; 6] = [
     ["RANK", "WORLD_SIZE"],
@@ -35,7 +37,8 @@ const LAUNCHERS: [&str; 8] = [
     "mpiexec",
 ];
 /// Parts of the names of variables that launchers and shells change from one start of a command to the next.
-const TRANSIENT_VARIABLES: [&str; 10] = [
+const TRANSIENT_VARIABLES: [&str; 11] = [
+    PARENT_VARIABLE,
     "SLURM",
     "PMI",
     "OMPI_",
@@ -65,6 +68,10 @@ pub(super) struct Identity {
     pub(super) submission: String,
     /// The step of a Slurm job, which all ranks of one `srun` share, or 0.
     pub(super) step: u32,
+    /// The ID of this process.
+    pub(super) process: u32,
+    /// The `command_id` of the command that has started this one, or empty.
+    pub(super) parent: String,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
     pub(super) is_nested: bool,
     pub(super) start: Timestamp,
@@ -141,6 +148,8 @@ impl Identity {
             retry_hash,
             submission,
             step: number("SLURM_STEP_ID"),
+            process: std::process::id(),
+            parent: environment.get(PARENT_VARIABLE).unwrap_or_default(),
             is_nested,
             start,
         }

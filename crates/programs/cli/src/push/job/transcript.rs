@@ -27,48 +27,58 @@ pub(super) struct Transcript {
     report_due: Timestamp,
 }
 
+/// Returns the report of the start of a command.
+pub(super) fn first_report(flags: &InputFlags, identity: &Identity) -> StateReport {
+    let labels = flags.clone().with_default_labels(&identity.labels).labels(None);
+
+    // The user's own labels can name the run and the rank, too.
+    let own_name = labels.get("job_id").filter(|own| *own != identity.report.id);
+    let hash = identity.retry_hash;
+    let rank = labels.get("rank");
+    let task = labels.get("task");
+    let has_peers = rank.or(task).is_some();
+    let part = match (rank, task) {
+        (Some(rank), _) => format!("rank {rank} of {hash:x}"),
+        (None, Some(task)) => format!("command {hash:x} of task {task}"),
+        (None, None) if identity.is_nested || own_name.is_some() => format!("command {hash:x}"),
+        (None, None) => String::new(),
+    };
+    // A named run may go on in another job, whose commands then replace those of this one.
+    let id = match own_name {
+        None => identity.report.id.clone(),
+        Some(_) if identity.is_nested => identity.submission.clone(),
+        Some(own) if has_peers => own.to_owned(),
+        // Without a scheduler, each command is a job of its own.
+        Some(_) => format!("{hash:x}"),
+    };
+    let mut report = StateReport {
+        id,
+        has_peers,
+        rank: rank.and_then(|rank| rank.parse().ok()),
+        part,
+        ..identity.report.clone()
+    };
+
+    if !report.part.is_empty() {
+        // The same command line can run twice at once.
+        let launch = if has_peers { identity.step } else { identity.process };
+        let id = format!("{:x}-{launch}", identity.command_hash);
+        report.command_id = labels.get(COMMAND_LABEL).map_or(id, str::to_owned);
+        report.parent_command_id.clone_from(&identity.parent);
+    }
+    report
+}
+
 impl Transcript {
-    pub(super) fn new(flags: &InputFlags, limits: ServerLimits, identity: Identity) -> Self {
+    pub(super) fn new(flags: &InputFlags, limits: ServerLimits, identity: &Identity) -> Self {
+        let report = first_report(flags, identity);
         let mut flags = flags.clone().with_default_labels(&identity.labels);
-        let labels = flags.labels(None);
-        let mut report_labels = LabelsBuilder::from_labels(&labels);
+        let mut report_labels = LabelsBuilder::from_labels(&flags.labels(None));
         report_labels.set(state_report::LABEL, state_report::LABEL_VALUE);
-
-        // The user's own labels can name the run and the rank, too.
-        let own_name = labels.get("job_id").filter(|own| *own != identity.report.id);
-        let hash = identity.retry_hash;
-        let rank = labels.get("rank");
-        let task = labels.get("task");
-        let has_peers = rank.or(task).is_some();
-        let part = match (rank, task) {
-            (Some(rank), _) => format!("rank {rank} of {hash:x}"),
-            (None, Some(task)) => format!("command {hash:x} of task {task}"),
-            (None, None) if identity.is_nested || own_name.is_some() => format!("command {hash:x}"),
-            (None, None) => String::new(),
-        };
-        // A named run may go on in another job, whose commands then replace those of this one.
-        let id = match own_name {
-            None => identity.report.id.clone(),
-            Some(_) if identity.is_nested => identity.submission,
-            Some(own) if has_peers => own.to_owned(),
-            // Without a scheduler, each command is a job of its own.
-            Some(_) => format!("{hash:x}"),
-        };
-        let mut report = StateReport {
-            id,
-            has_peers,
-            rank: rank.and_then(|rank| rank.parse().ok()),
-            part,
-            ..identity.report
-        };
-
-        if !report.part.is_empty() {
-            // The same command line can run twice at once.
-            let launch = if has_peers { identity.step } else { std::process::id() };
-            let id = format!("{:x}-{launch}", identity.command_hash);
-            report.command_id = labels.get(COMMAND_LABEL).map_or(id, str::to_owned);
+        if !report.command_id.is_empty() {
             flags = flags.with_default_labels(&Labels::from_pairs([(COMMAND_LABEL, &*report.command_id)]));
         }
+
         let mut transcript = Self {
             parser: Parser::for_job(flags, limits),
             report,
@@ -203,10 +213,12 @@ mod tests {
             retry_hash: 0xfeed,
             submission: "5".into(),
             step: 2,
+            process: std::process::id(),
+            parent: String::new(),
             is_nested,
             start: 0,
         };
-        Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity)
+        Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), &identity)
     }
 
     fn take_reports(transcript: &mut Transcript) -> Vec<StateReport> {
