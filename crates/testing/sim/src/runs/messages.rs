@@ -179,8 +179,11 @@ impl Inbox<'_> {
         }
 
         let Some(incident) = self.program.lasting_incident() else {
-            let is_corrected =
-                own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
+            let waits_again = self.program.fate == Fate::Queues && !with_status("waiting").is_empty();
+            let is_corrected = own.is_empty()
+                || waits_again
+                || !with_status("running").is_empty()
+                || !with_status("succeeded").is_empty();
             let has_gone_on = self.program.fate != Fate::IsCancelled;
             return (has_gone_on && !is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
         };

@@ -316,7 +316,8 @@ impl Program {
                 self.incident.take_if(|_| is_reported);
                 self.end += 10 * SECOND;
                 self.log("INFO", "Starting attempt 2 of 2");
-                self.train(12, "0.47");
+                // A restart has an event only if the run still goes on when the monitor looks at its crash.
+                self.train(24, "0.47");
                 self.complete();
             }
             Fate::Diverges => {

@@ -92,11 +92,17 @@ impl<'a> Chronicle<'a> {
             return None;
         }
 
-        let Some(record) = open.first() else { return Some("is corrected, although it lasts") };
+        // The event of a push that has failed may be stored all the same.
+        let is_stored =
+            |record: &Record<'_>| stored.iter().any(|event| event.incident.as_deref() == Some(record.id));
+        let unacknowledged = records.iter().find(|record| record.correction.is_none() && is_stored(record));
+        let Some(record) = open.first().copied().or(unacknowledged) else {
+            return Some("is corrected, although it lasts");
+        };
         let has_cause = record.events.iter().any(|event| incident.is_explained_by(&event.cause));
         if self.needs_cause(incident) && !has_cause {
             Some("has no event with its cause")
-        } else if stored.iter().all(|event| event.incident.as_deref() != Some(record.id)) {
+        } else if !is_stored(record) {
             Some("has no stored event")
         } else {
             None
@@ -135,18 +141,18 @@ impl<'a> Chronicle<'a> {
         }
     }
 
-    /// Returns `true` if a later incident of the same command has taken its place. Nobody may then hear that the command goes on.
+    /// Returns `true` if a later launch of its command has an incident that lasts. Nobody may then hear that the command goes on.
     fn is_replaced(&self, record: &Record<'_>) -> bool {
-        let command = |record: &Record<'_>| {
-            let launch =
-                self.script.launches.iter().find(|launch| launch.command_id == record.last().command_id);
-            launch.map(|launch| launch.command)
+        let launch = |record: &Record<'_>| {
+            self.script.launches.iter().find(|launch| launch.command_id == record.last().command_id)
         };
-        let later =
-            self.records.iter().filter(|other| other.opened_at() > record.opened_at() && other.is_open());
-        let mut lasting =
-            later.filter(|other| self.incidents.iter().any(|incident| other.is_about(incident)));
-        lasting.any(|other| command(record).is_none() || command(other) == command(record))
+        let is_later = |other: &Record<'_>| match (launch(record), launch(other)) {
+            (Some(own), Some(later)) => later.command == own.command && later.start > own.start,
+            (Some(_), None) => false,
+            (None, _) => other.opened_at() > record.opened_at(),
+        };
+        let mut later = self.records.iter().filter(|other| other.is_open() && is_later(other));
+        later.any(|other| self.incidents.iter().any(|incident| other.is_about(incident)))
     }
 
     /// Returns `true` if the entries that had arrived so far can have looked like that incident.
@@ -156,6 +162,10 @@ impl<'a> Chronicle<'a> {
         let event = record.last();
         if matches!(&*event.status, "stalled" | "lost") {
             return true;
+        }
+        // The job's copy of their lines shows a crash loop before the reports of the commands do.
+        if event.status == "running" {
+            return failures.count() >= truth::CRASH_LOOP;
         }
         // Without reports, the lines of all commands are one execution.
         if event.platform.is_none() {

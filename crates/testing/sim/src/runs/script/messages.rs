@@ -137,7 +137,9 @@ impl Inbox<'_> {
         let is_corrected = |record: &Record<'_>| {
             let mut corrections =
                 self.deliveries.iter().filter(|delivery| delivery.news() == News::Correction);
-            record.correction.is_none_or(|event| corrections.any(|message| message.time >= event.written_at))
+            // The message of the incident that takes its place is its correction.
+            let event = record.correction.filter(|event| event.corrects.is_some());
+            event.is_none_or(|event| corrections.any(|message| message.time >= event.written_at))
         };
 
         let uncorrected = records.iter().find(|record| was_told(record) && !is_corrected(record))?;

@@ -8,7 +8,7 @@ use super::{Ending, JobEnding, Launch, Script};
 /// A failure is no incident if its command starts again within this time.
 const GRACE: i64 = 10 * SECOND;
 /// From this failure in a row on, a command is in a crash loop.
-const CRASH_LOOP: usize = 10;
+pub(super) const CRASH_LOOP: usize = 10;
 /// A crash loop is one incident for each such period.
 const LOOP_PERIOD: i64 = 15 * MINUTE;
 /// A time limit that strikes at most this long after the failure of a command adds no incident.
