@@ -124,7 +124,7 @@ def successful_run(kind, job, lines):
 def measure_ended(o, kind, count, megabytes):
     lines = training_log(megabytes)
     with contextlib.ExitStack() as stack:
-        servers = [stack.enter_context(rig.Skald(o, rig.Store(0), {"ruler.run_monitor_interval": interval})) for interval in ("2s", "0s")]
+        servers = [stack.enter_context(rig.Skald(o, rig.Store(0), {"ruler.run_monitor_interval": interval})) for interval in ("10s", "0s")]
 
         def record(jobs):
             for job in jobs:
@@ -142,6 +142,7 @@ def measure_ended(o, kind, count, megabytes):
         record(range(1, count))
         on, off = (1000 * (server.cpu() - cpu) / (count - 1) for server, cpu in zip(servers, before))
         print(f"{count} {kind} runs of {megabytes} MB: {on:.1f} ms of CPU for each with the monitor, {off:.1f} without, {on - off:.1f} for it", flush=True)
+        print(f"  {servers[0].metrics()['skald_run_monitor_examinations_total'] / count:.1f} examinations of each", flush=True)
 
         def list_milliseconds():
             started = time.time()
