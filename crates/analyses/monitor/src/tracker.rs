@@ -465,6 +465,21 @@ mod tests {
     }
 
     #[test]
+    fn a_suspect_goes_first_until_its_examination_is_complete() {
+        let interval = Duration::from_secs(10);
+        let mut healthy = Tracker::default();
+        healthy.request(60 * MINUTE);
+
+        let mut suspect = Tracker { is_suspect: true, ..Tracker::default() };
+        suspect.set_examined(Some(71 * MINUTE), 70 * MINUTE);
+        assert!(suspect.waiting_since(interval) < healthy.waiting_since(interval));
+
+        suspect.set_examined(None, 71 * MINUTE);
+        suspect.request(72 * MINUTE);
+        assert!(suspect.waiting_since(interval) > healthy.waiting_since(interval));
+    }
+
+    #[test]
     fn a_waiting_run_is_examined_only_when_its_reports_stop() {
         let interval = Duration::from_secs(10);
         let phase = Phase { status: Status::Waiting, has_ended: false, needs_action: false };

@@ -831,6 +831,24 @@ fn a_failure_keeps_its_time_when_a_delete_erases_its_event() {
 }
 
 #[test]
+fn a_failure_keeps_its_id_when_its_reports_are_deleted() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - MINUTE, &CRASH);
+    server.push_report("7", "FAILED", now() - 3 * MINUTE, Some(now()));
+    let incident = |filter: &str| {
+        let query = format!(r#"{{__event__="run"}} |= `"incident"` {filter} `"platform":{{`"#);
+        let line = server.export_lines(&[("query", &query), ("since", "1h")]).pop()?;
+        Some(serde_json::from_str::<Value>(&line).unwrap()["incident"].clone())
+    };
+    let told = poll_for(|| incident("|="), || server.log());
+
+    let start = ((now() - DAY) / SECOND).to_string();
+    let path = url("/loki/api/v1/delete", &[("query", r#"{stream="run_state"}"#), ("start", &start)]);
+    assert_eq!(server.post(&path, "text/plain", "").0, 204);
+    assert_eq!(poll_for(|| incident("!="), || server.log()), told);
+}
+
+#[test]
 fn a_delete_erases_the_events_that_quote_its_lines_and_the_others_return() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let end = now() - 2 * DAY;
