@@ -72,7 +72,8 @@ impl Executions {
         let job = own
             .job
             .map(|job| &self.all[job])
-            .filter(|job| own.report.state == State::Failed && is_stopped_with(job, own));
+            .filter(|job| own.report.state == State::Failed && is_stopped_with(job, own))
+            .filter(|job| !has_exited_before_limit(job, own));
         let launches = own.launches.iter().chain(job.into_iter().flat_map(|job| &job.launches));
         unit::fold(launches.map(|launch| Launch::alone(launch.clone())), None)
     }
@@ -242,4 +243,12 @@ fn is_stopped_with(job: &Execution, command: &Execution) -> bool {
     job.report.state == State::Failed
         && describe_stop(&job.report).is_some()
         && job.last.since(command.last) <= SHUTDOWN_TIME
+}
+
+/// Returns `true` if `command` has exited without a signal, well before `job` reached its time limit.
+fn has_exited_before_limit(job: &Execution, command: &Execution) -> bool {
+    job.report.reason == "TIMEOUT"
+        && command.report.reason.is_empty()
+        && command.report.exit_code.is_some_and(|code| code < 128)
+        && job.last.since(command.last) > RETRY_GRACE
 }

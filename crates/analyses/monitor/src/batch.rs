@@ -126,7 +126,9 @@ impl<'a> Batch<'a> {
         if let Some(position) = self.matching.incidents[index] {
             let recorded = &mut self.record.incidents.0[position];
             let is_own = self.matching.verdicts[position] == Some(index);
-            let may_explain = is_own && !stamp.is_history && !description.is_provisional();
+            let may_explain = (is_own || (problem.is_shared && recorded.lacks_cause()))
+                && !stamp.is_history
+                && !description.is_provisional();
             if may_explain && recorded.has_new_cause(&verdicts[index], cause) {
                 recorded.explain(cause, stamp);
                 return (position, Role::Explains);
@@ -216,7 +218,8 @@ impl<'a> Batch<'a> {
     fn superseded(&self, index: usize) -> Vec<usize> {
         let Some(own) = self.matching.incidents[index] else { return Vec::new() };
         let incidents = &self.record.incidents.0;
-        let others = self.matching.about.get(&index).into_iter().flatten().copied();
+        let about = self.matching.verdicts[own].and_then(|index| self.matching.about.get(&index));
+        let others = about.into_iter().flatten().copied();
         others.filter(|other| incidents[*other].yields_to(&incidents[own])).collect()
     }
 

@@ -109,12 +109,7 @@ impl Incidents {
             }
         }
 
-        let ids =
-            BTreeMap::from_iter(self.0.iter().zip(0..).map(|(recorded, position)| (recorded.id, position)));
-        for (verdict, incident) in verdicts.iter().zip(&mut matching.incidents) {
-            let shared = verdict.problem.filter(|problem| problem.is_shared);
-            *incident = shared.and_then(|problem| ids.get(&problem.id).copied()).or(*incident);
-        }
+        self.share(verdicts, &mut matching);
         self.adopt_inferred(verdicts, &mut matching);
         self.adopt_orphans(verdicts, &mut matching);
         for (position, index) in matching.verdicts.iter().enumerate() {
@@ -123,6 +118,24 @@ impl Incidents {
             }
         }
         matching
+    }
+
+    /// Gives the launches of a crash loop one incident: that with its ID, or else the last that was told before the loop was known.
+    fn share(&self, verdicts: &[Verdict], matching: &mut Matching) {
+        let shared = |index: usize| verdicts[index].problem.filter(|own| own.is_shared).map(|own| own.id);
+        let told = Vec::from_iter(
+            (0..verdicts.len()).filter_map(|index| shared(index).zip(matching.incidents[index])),
+        );
+        let mut ids = BTreeMap::from_iter(told.iter().copied());
+        ids.extend(self.0.iter().zip(0..).map(|(recorded, position)| (recorded.id, position)));
+
+        for (index, incident) in matching.incidents.iter_mut().enumerate() {
+            *incident = shared(index).and_then(|id| ids.get(&id).copied()).or(*incident);
+        }
+        // The others yield to it.
+        for (id, position) in told {
+            matching.verdicts[position] = matching.verdicts[ids[&id]];
+        }
     }
 
     /// Gives each incident that was inferred from lines to the execution that has logged them, once its reports have arrived.
@@ -331,6 +344,11 @@ impl Recorded {
         self.execution == ExecutionId::INFERRED
     }
 
+    /// Returns `true` if no line has explained it.
+    pub(crate) fn lacks_cause(&self) -> bool {
+        self.cause.confidence == Confidence::Low
+    }
+
     /// Returns `true` if it can still get a follow-up.
     pub(crate) fn awaits_cause(&self) -> bool {
         self.kind == IncidentKind::Failed && self.stage == Stage::Open && !self.has_follow_up
@@ -349,7 +367,7 @@ impl Recorded {
         let is_better = cause.entries > self.cause.entries
             || (cause.entries == self.cause.entries && cause.confidence > self.cause.confidence);
         // A line that moves up when the cause is deleted is no news.
-        let is_explained = self.cause.confidence == Confidence::Low || (is_better && !self.is_erased);
+        let is_explained = self.lacks_cause() || (is_better && !self.is_erased);
         self.awaits_cause() && differs && cause.confidence > Confidence::Low && is_explained
     }
 

@@ -42,12 +42,14 @@ impl Description {
         }
     }
 
-    /// Returns `true` if entries that are still on their way may well replace its cause: a silence may be a delay, and the NaN of a
-    /// command need not be why its job has failed.
+    /// Returns `true` if entries that are still on their way may well replace its cause: a silence may be a delay, and what a command
+    /// has logged is the cause of its job only once that command's reports say so.
     pub fn is_provisional(&self) -> bool {
-        let is_job_of_commands =
-            self.run.command_id.is_empty() && (self.run.total_executions > 1 || !self.command.is_empty());
-        self.run.has_hung() || (is_job_of_commands && self.cause_kind == Some(FindingKind::Nan))
+        let is_by_command = !self.command.is_empty();
+        let is_nan = self.cause_kind == Some(FindingKind::Nan);
+        let is_foreign =
+            if self.run.total_executions > 1 { is_by_command || is_nan } else { is_by_command && is_nan };
+        self.run.has_hung() || (self.run.command_id.is_empty() && is_foreign)
     }
 
     /// Names the command of an incident: the `execution` that has it, or without one the command that has logged the cause.

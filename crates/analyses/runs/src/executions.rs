@@ -134,7 +134,9 @@ impl Survey {
 
         for index in wanted {
             let description = self.diagnose(diagnoser, index, depth).await?;
-            if suspects.remove(&index) && (description.run.is_incident() || is_open(&index)) {
+            // A command whose job has ended is not lost, even if it has never reported its end.
+            let is_problem = description.run.is_incident() && description.run.status != Status::Lost;
+            if suspects.remove(&index) && (is_problem || is_open(&index)) {
                 self.statuses[index] = description.run.status;
             }
             self.descriptions.insert(index, description);

@@ -62,7 +62,7 @@ pub(super) fn group(launches: Vec<Launch>) -> Vec<Execution> {
         let StateReport { id, command_id, attempt, .. } = &launch.report;
         match launch.subject() {
             Subject::Command => {
-                commands.entry((id.clone(), command_id.clone(), *attempt)).or_default().push(launch)
+                commands.entry((id.clone(), command_id.clone(), *attempt)).or_default().push(launch);
             }
             Subject::Job | Subject::Part => jobs.entry(id.clone()).or_default().push(launch),
         }

@@ -165,7 +165,7 @@ impl Catalog {
         for Recoverable { block, selection, .. } in &report.recoverable {
             match selection {
                 Some(selection) => {
-                    blocks.extend(self.reencode(tenant, block, selection.clone(), options).await?)
+                    blocks.extend(self.reencode(tenant, block, selection.clone(), options).await?);
                 }
                 None => blocks.push(NewBlock::from(&**block)),
             }

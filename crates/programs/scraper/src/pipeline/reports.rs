@@ -119,12 +119,12 @@ fn compile_steps(stages: &[Yaml], names: &NameInterner, metrics: &JobMetrics) ->
                 steps.push(Step::Match { stage: MatchStage::new(&config, names)?, steps: nested });
             }
             "replace" => {
-                steps.push(Step::Replace { stage: ReplaceStage::new(value, names)?, is_mask: false })
+                steps.push(Step::Replace { stage: ReplaceStage::new(value, names)?, is_mask: false });
             }
             "template" => steps.push(Step::Template(TemplateStage::new(value, names)?)),
             "output" => steps.push(Step::Output(OutputStage::new(value, names)?)),
             _ if LABELING_STAGES.contains(&name) => {
-                steps.push(Step::Label(new_stage(name, value, names, metrics)?))
+                steps.push(Step::Label(new_stage(name, value, names, metrics)?));
             }
             _ => {}
         }
@@ -141,7 +141,7 @@ fn find_masks(steps: &mut [Step], line_keys: &mut FxHashSet<NameId>) {
                 line_keys.extend(stage.inputs().unwrap_or_default());
             }
             Step::Replace { stage, is_mask } => {
-                *is_mask = stage.source.is_none_or(|key| line_keys.contains(&key))
+                *is_mask = stage.source.is_none_or(|key| line_keys.contains(&key));
             }
             Step::Match { steps, .. } => find_masks(steps, line_keys),
             Step::Label(_) | Step::Template(_) => {}

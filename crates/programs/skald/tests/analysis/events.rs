@@ -283,7 +283,7 @@ fn a_retry_that_arrives_late_corrects_the_failure() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let origin = now() - 2 * MINUTE;
     let push = |script| {
-        assert_eq!(server.post("/loki/api/v1/push", "application/json", &launches(origin, script)).0, 204)
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", &launches(origin, script)).0, 204);
     };
     push(&[(0, "a", true)]);
     server.wait_for_events("7", &["started running", "ended failed"]);

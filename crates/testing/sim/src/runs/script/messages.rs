@@ -6,6 +6,7 @@ use skald_model::time::MINUTE;
 
 use super::events::{Chronicle, DEADLINE, Record};
 use super::truth::{Incident, Resolution};
+use crate::runs::events::Event;
 use crate::runs::messages::Fault;
 use crate::runs::receivers::{Delivery, News};
 
@@ -139,6 +140,12 @@ impl Inbox<'_> {
                 self.deliveries.iter().filter(|delivery| delivery.news() == News::Correction);
             // The message of the incident that takes its place is its correction.
             let event = record.correction.filter(|event| event.corrects.is_some());
+            // A correction that is erased before it is read is not written again once the retry has failed too.
+            let is_obsolete = |event: &&Event| {
+                self.chronicle.conditions.deleted_at.is_some()
+                    && records.iter().any(|other| other.opened_at() > event.written_at)
+            };
+            let event = event.filter(|event| !is_obsolete(event));
             event.is_none_or(|event| corrections.any(|message| message.time >= event.written_at))
         };
 
