@@ -130,7 +130,7 @@ impl Executions {
         self.all.iter().enumerate().map(verdict).collect()
     }
 
-    /// Returns when the last command has failed in each job that its platform has stopped much later. The lines until then do not
+    /// Returns when the last command has failed in each job that its platform has stopped for another reason. The lines until then do not
     /// explain that stop.
     pub fn earlier_failures(&self, statuses: &[Status]) -> BTreeMap<usize, Timestamp> {
         let blames = self.blames(statuses);
@@ -156,11 +156,12 @@ impl Executions {
             }
         }
 
-        for (job, command) in self.last_failures(&blames, statuses) {
-            if self.all[job].report.state == State::Failed
-                && !has_own_stop(&self.all[job], &self.all[command])
-            {
-                blames[job] = Blame::Command(command);
+        let last_starts = BTreeMap::from_iter(self.all.iter().filter_map(|own| Some((own.job?, own.first))));
+        for (position, command) in self.last_failures(&blames, statuses) {
+            let (job, own) = (&self.all[position], &self.all[command]);
+            let has_gone_on = has_exited_before_limit(job, own) && last_starts[&position] > own.last;
+            if job.report.state == State::Failed && !has_own_stop(job, own) && !has_gone_on {
+                blames[position] = Blame::Command(command);
             }
         }
         blames

@@ -3,7 +3,7 @@
 //! The execution that decides the status of a run shares its events with the run. Every other gets *aside* events, and only for an
 //! incident and its correction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skald_diagnosis::{CRASH_LOOP, IncidentId, IncidentKind, Problem, Run, Status, Verdict};
@@ -218,8 +218,9 @@ impl<'a> Batch<'a> {
     fn superseded(&self, index: usize) -> Vec<usize> {
         let Some(own) = self.matching.incidents[index] else { return Vec::new() };
         let incidents = &self.record.incidents.0;
-        let about = self.matching.verdicts[own].and_then(|index| self.matching.about.get(&index));
-        let others = about.into_iter().flatten().copied();
+        // The incident of a crash loop may be about another of its launches.
+        let verdicts = BTreeSet::from_iter(self.matching.verdicts[own].into_iter().chain([index]));
+        let others = verdicts.iter().filter_map(|index| self.matching.about.get(index)).flatten().copied();
         others.filter(|other| incidents[*other].yields_to(&incidents[own])).collect()
     }
 

@@ -120,17 +120,21 @@ impl Incidents {
         matching
     }
 
-    /// Gives the launches of a crash loop one incident: that with its ID, or else the last that was told before the loop was known.
+    /// Gives the launches of a crash loop one incident: the last that was told of any of them, or that has its ID.
     fn share(&self, verdicts: &[Verdict], matching: &mut Matching) {
         let shared = |index: usize| verdicts[index].problem.filter(|own| own.is_shared).map(|own| own.id);
-        let told = Vec::from_iter(
+        let mut told = Vec::from_iter(
             (0..verdicts.len()).filter_map(|index| shared(index).zip(matching.incidents[index])),
         );
-        let mut ids = BTreeMap::from_iter(told.iter().copied());
-        ids.extend(self.0.iter().zip(0..).map(|(recorded, position)| (recorded.id, position)));
+        told.sort_by_key(|(_, position)| *position);
+        let mut ids = BTreeMap::from_iter(self.0.iter().zip(0..).map(|(own, position)| (own.id, position)));
+        for &(id, position) in &told {
+            ids.entry(id).and_modify(|last| *last = position.max(*last)).or_insert(position);
+        }
 
         for (index, incident) in matching.incidents.iter_mut().enumerate() {
-            *incident = shared(index).and_then(|id| ids.get(&id).copied()).or(*incident);
+            let last = shared(index).and_then(|id| ids.get(&id).copied());
+            *incident = last.filter(|last| self.0[*last].stands_for(&verdicts[index])).or(*incident);
         }
         // The others yield to it.
         for (id, position) in told {
@@ -330,8 +334,7 @@ impl Recorded {
     /// has ended it.
     fn stands_for(&self, verdict: &Verdict) -> bool {
         verdict.problem.is_some_and(|problem| {
-            problem.kind == self.kind
-                && (self.stage == Stage::Open || verdict.latest_retry.is_some() || problem.is_shared)
+            problem.kind == self.kind && (self.stage == Stage::Open || verdict.latest_retry.is_some())
         })
     }
 

@@ -38,6 +38,8 @@ pub(super) struct Runs {
     forgotten_until: Option<Timestamp>,
     /// By a hash of the run and the cause.
     series: BTreeMap<u64, Series>,
+    /// The counts of the digests that were withdrawn, by the key of the incident that they show.
+    owed_counts: BTreeMap<u64, u64>,
     /// The corrections that were read before their incident, by the key of the subject.
     early: BTreeMap<u64, Early>,
 }
@@ -221,13 +223,21 @@ impl Ledger {
         event: &Event,
         incident: &Incident,
         message: Message,
-        reference: Reference,
+        mut reference: Reference,
         now: Timestamp,
     ) -> Result<Vec<Reference>, Silence> {
         let Incident { id, opened_at, is_follow_up, .. } = *incident;
         // A message that was withdrawn is owed, although its cause is known.
         let is_owed = self.telling(event, Subject::Incident(Some(id))) == Some(Telling::Owed)
             || self.legacy_runs.get(&event.run).is_some_and(|legacy| legacy.is_owed);
+        let keys = [Subject::Incident(Some(id)).key(event.run), event.key()];
+        if let Some(count) = keys.iter().find_map(|key| self.runs.owed_counts.remove(key))
+            && let News::Run(news) = &mut reference.news
+        {
+            news.is_digest = true;
+            reference.count = count;
+        }
+
         let result = if message == Message::FollowUp {
             self.runs.series.entry(series_key(event)).or_insert_with(|| Series::new(event));
             Ok(())
@@ -370,8 +380,9 @@ impl Ledger {
     }
 
     pub(super) fn shrink_runs(&mut self) -> Vec<Reference> {
-        let Runs { subjects, forgotten_until, series, early } = &mut self.runs;
+        let Runs { subjects, forgotten_until, series, owed_counts, early } = &mut self.runs;
         let forgotten = remove_oldest(subjects, MAX_SUBJECTS, |told| told.time);
+        owed_counts.retain(|key, _| subjects.contains_key(key));
         if let Some((_, newest)) = forgotten.last() {
             *forgotten_until = Some(newest.time).max(*forgotten_until);
             self.legacy_runs.retain(|_, legacy| legacy.time.plus(Duration::from_secs(1)) > newest.time);
@@ -398,6 +409,7 @@ impl Ledger {
             let key = if news.is_digest { reference.line } else { news.identity };
             self.runs.subjects.entry(key).or_insert(Told { time: reference.last, how: Telling::Owed }).how =
                 Telling::Owed;
+            self.runs.owed_counts.extend(news.is_digest.then_some((key, reference.count)));
         } else if let Some(legacy) = self.legacy_runs.get_mut(&reference.kind) {
             legacy.is_owed = true;
             last_line = Some(legacy.last_line);

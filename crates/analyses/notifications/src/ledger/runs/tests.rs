@@ -266,6 +266,19 @@ fn a_withdrawn_message_is_owed_with_its_id_even_by_an_event_of_history() {
 }
 
 #[test]
+fn a_withdrawn_digest_keeps_its_count() {
+    let mut ledger = Ledger::new(START, START);
+    for minute in 1..=6 {
+        assert_eq!(ledger.add_event(&failure(0, minute, "a"), START).is_ok(), minute <= 3);
+    }
+    let digest = ledger.take_digest(START + DAY)[0];
+    ledger.withdraw(&digest, START + DAY);
+
+    let again = reloaded(&ledger).add_event(&failure(0, 6, "a"), START + DAY).unwrap()[0];
+    assert_eq!((again.count, news(&again).is_digest), (3, true));
+}
+
+#[test]
 fn remembers_a_sweep_and_tells_nothing_that_it_has_forgotten() {
     let mut ledger = Ledger::new(START, START);
     let last = MAX_SUBJECTS as i64 + 1;

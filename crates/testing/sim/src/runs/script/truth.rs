@@ -11,7 +11,7 @@ const GRACE: i64 = 10 * SECOND;
 pub(super) const CRASH_LOOP: usize = 10;
 /// A crash loop is one incident for each such period.
 const LOOP_PERIOD: i64 = 15 * MINUTE;
-/// A time limit that strikes at most this long after the failure of a command adds no incident.
+/// A time limit that strikes at most this long after the failure of a command adds no incident, unless another command has started since.
 const AFTERMATH: i64 = 2 * MINUTE;
 
 /// An incident that must be recorded and told.
@@ -107,7 +107,10 @@ fn job_incident(script: &Script, of_commands: &[Incident]) -> Option<Incident> {
         .iter()
         .filter(|incident| incident.status == "failed" && incident.fate == Resolution::Open);
     let is_explained = match script.job_ending {
-        JobEnding::Timeout => failures.any(|incident| script.end - incident.time <= AFTERMATH),
+        JobEnding::Timeout => failures.any(|incident| {
+            script.end - incident.time <= AFTERMATH
+                && script.launches.iter().all(|launch| launch.start < incident.time)
+        }),
         JobEnding::Completed | JobEnding::Failed => failures.next().is_some(),
     };
     if is_explained { None } else { job_failure(script) }
