@@ -374,12 +374,12 @@ impl Recorded {
         self.awaits_cause() && differs && cause.confidence > Confidence::Low && is_explained
     }
 
-    /// Returns `true` if the incident `other` of the same execution takes its place: a failure ends a hang, and two failures that were
-    /// told of different executions have turned out to be one.
+    /// Returns `true` if the incident `other` of the same execution takes its place: a failure ends a hang, a failure has turned out to
+    /// be another problem, or two that were told of different executions have turned out to be one.
     pub(crate) fn yields_to(&self, other: &Self) -> bool {
         self.is_open()
-            && other.kind == IncidentKind::Failed
-            && (self.kind != IncidentKind::Failed || self.execution.name() != other.execution.name())
+            && [self.kind, other.kind].contains(&IncidentKind::Failed)
+            && (self.kind != other.kind || self.execution.name() != other.execution.name())
     }
 
     /// Records its follow-up.

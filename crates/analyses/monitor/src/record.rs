@@ -80,14 +80,11 @@ impl Record {
     }
 
     pub(crate) fn known(&self) -> Known {
-        Known {
-            statuses: self.reviewed.iter().map(|(id, (_, status))| (*id, *status)).collect(),
-            open: self.incidents.open_executions(),
-        }
+        Known { statuses: self.reviewed.clone(), open: self.incidents.open_executions() }
     }
 
     pub(crate) fn is_reviewed(&self, verdict: &Verdict) -> bool {
-        self.reviewed.contains_key(&verdict.execution)
+        self.reviewed.get(&verdict.execution).is_some_and(|(times, _)| *times == verdict.times)
     }
 
     pub(crate) fn set_reviewed(&mut self, verdict: &Verdict) {

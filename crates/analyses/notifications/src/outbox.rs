@@ -245,6 +245,12 @@ impl Outbox {
         let is_own = |waiting: &&mut Notification| {
             waiting.finished_at.is_none() && waiting.channel == notification.channel
         };
+        // A message that was withdrawn for one channel is made again for all.
+        if let Some(twin) = self.notifications.iter_mut().filter(is_own).find(|own| own.id == notification.id)
+        {
+            twin.reference = notification.reference;
+            return;
+        }
         match self.notifications.iter_mut().rfind(is_own) {
             Some(last) if room == Room::Stuck => last.omitted += 1,
             _ => self.notifications.push(notification),

@@ -32,8 +32,8 @@ const MAX_SHOWN: usize = 1000;
 /// What the monitor knows of the executions of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// The statuses of those that have ended, and have got no entry since they were diagnosed.
-    pub statuses: BTreeMap<ExecutionId, Status>,
+    /// The statuses of those that have got no entry since they were diagnosed, with the [times](Execution::times) that they had then.
+    pub statuses: BTreeMap<ExecutionId, (TimeRange, Status)>,
     /// The [names](ExecutionId::name) of those with an open incident, which only their lines can resolve.
     pub open: BTreeSet<u64>,
 }
@@ -111,8 +111,9 @@ impl Survey {
         let mut suspects = self.suspects(diagnoser, known).await?;
         suspects.retain(|index| {
             let own = &executions.all()[*index];
-            let status = if own.is_open() { None } else { known.statuses.get(&own.id) };
-            self.statuses[*index] = status.copied().unwrap_or(self.statuses[*index]);
+            let status =
+                known.statuses.get(&own.id).filter(|(times, _)| !own.is_open() && *times == own.times());
+            self.statuses[*index] = status.map_or(self.statuses[*index], |(_, status)| *status);
             status.is_none()
         });
 

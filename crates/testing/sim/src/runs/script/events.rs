@@ -97,7 +97,9 @@ impl<'a> Chronicle<'a> {
             |record: &Record<'_>| stored.iter().any(|event| event.incident.as_deref() == Some(record.id));
         let unacknowledged = records.iter().find(|record| record.correction.is_none() && is_stored(record));
         let Some(record) = open.first().copied().or(unacknowledged) else {
-            return Some("is corrected, although it lasts");
+            // Late reports can make a crash loop seem over, until its next period is told.
+            let is_replaced = !self.is_orderly() && records.iter().all(|record| self.is_replaced(record));
+            return (!is_replaced).then_some("is corrected, although it lasts");
         };
         let has_cause = record.events.iter().any(|event| incident.is_explained_by(&event.cause));
         if self.needs_cause(incident) && !has_cause {
