@@ -158,7 +158,8 @@ impl Executions {
 
         let last_starts = BTreeMap::from_iter(self.all.iter().filter_map(|own| Some((own.job?, own.first))));
         for (position, command) in self.last_failures(&blames, statuses) {
-            let (job, own) = (&self.all[position], &self.all[command]);
+            let job = &self.all[position];
+            let own = &self.all[command];
             let has_gone_on = has_exited_before_limit(job, own) && last_starts[&position] > own.last;
             if job.report.state == State::Failed && !has_own_stop(job, own) && !has_gone_on {
                 blames[position] = Blame::Command(command);

@@ -41,7 +41,7 @@ impl Mentions {
 
     fn missing(&self) -> Vec<&'static str> {
         let keys = ID_KEYS.into_iter().filter(|key| !self.keys.contains(key));
-        keys.chain(airflow_words().filter(|_| !self.has_airflow)).collect()
+        if self.has_airflow { keys.collect() } else { keys.chain(airflow_words()).collect() }
     }
 
     fn add(&mut self, line: &str) {

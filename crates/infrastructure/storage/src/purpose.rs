@@ -237,8 +237,10 @@ impl Purpose {
 
         // The first commit is deleted a day after a checkpoint. A flush alone proves nothing, because a server that read an
         // archive may have taken a push. But an archive still has the entries of its first commit.
-        let has_flush = table.txns.keys().any(is_ingester);
-        let Some(created) = table.created_at().filter(|_| has_flush) else { return Ok(Some(Self::Unknown)) };
+        if !table.txns.keys().any(is_ingester) {
+            return Ok(Some(Self::Unknown));
+        }
+        let Some(created) = table.created_at() else { return Ok(Some(Self::Unknown)) };
         for date in table.dates(TimeRange::new(Timestamp::MIN, created.saturating_mul(SECOND))) {
             if table.day(date).await?.iter().any(|block| may_have_begun_archive(block, created)) {
                 return Ok(Some(Self::Unknown));

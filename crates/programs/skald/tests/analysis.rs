@@ -7,6 +7,7 @@ mod curves;
 mod errors;
 mod events;
 mod lists;
+mod nesting;
 mod old_logs;
 mod origin;
 mod patterns;

@@ -115,7 +115,8 @@ pub(super) fn link(all: &mut [Execution], observed: Timestamp) {
         positions.sort_by_key(|position| all[*position].attempt);
         let latest = *positions.last().expect("a job has an execution");
         for &[position, next] in positions.array_windows() {
-            let (failed, next) = (&all[position], &all[next]);
+            let failed = &all[position];
+            let next = &all[next];
             let is_requeued =
                 next.attempt > failed.attempt && next.times().start.since(failed.last) <= SHUTDOWN_TIME;
             let is_restarted = next.start().is_some_and(|start| start.since(failed.last) <= GRACE);

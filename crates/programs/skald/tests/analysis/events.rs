@@ -1,6 +1,5 @@
 //! The events that the monitor writes about runs.
 
-use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
 
@@ -129,23 +128,6 @@ fn a_crash_is_sent_although_the_next_command_under_its_name_succeeds() {
     webhook.wait_for_text("exited with code 3");
     let has_succeeded = || server.events("7").last().is_some_and(|event| event == "ended succeeded");
     poll_until(has_succeeded, || format!("{:?}", server.events("7")));
-}
-
-#[test]
-fn a_script_and_the_command_inside_it_are_one_incident() {
-    let (_dir, server) = Server::start_temp(&[FAST]);
-    let address = format!("--addr=http://{}", server.address());
-    let push = ["push", &address, "--label=job_id=7", "--exec"];
-    let words = [&push[..], &[env!("CARGO_BIN_EXE_skald")], &push, &["sh", "-c", "exit 3"]].concat();
-    assert_eq!(skald(&words).output().unwrap().status.code(), Some(3));
-
-    // The failure of a later command is recorded after theirs.
-    skald(&[&push[..], &["sh", "-c", "sleep 1; exit 4"]].concat()).output().unwrap();
-    let failures =
-        || server.export_lines(&[("query", r#"{__event__="run"} |= `"incident"`"#), ("since", "1h")]);
-    poll_until(|| failures().concat().contains("exited with code 4"), || failures().concat());
-    let incident = |line: &String| serde_json::from_str::<Value>(line).unwrap()["incident"].to_string();
-    assert_eq!(BTreeSet::from_iter(failures().iter().map(incident)).len(), 2, "{:?}", failures());
 }
 
 /// Returns a push with all lines and reports of run 7, whose `launches` take a second each. A launch has the second of its start, the
