@@ -5,7 +5,7 @@
 //!           (pace)        (payload)
 //! ```
 //!
-//! Delivery is at least once. All notifications that wait for a channel go out as one message, which turns a storm into a summary.
+//! Delivery is at least once, and [`Receipts`] prevent repeats unless a request or the bucket fails. All notifications that wait for a channel go out as one message, which turns a storm into a summary.
 
 mod client;
 mod config;
@@ -15,6 +15,7 @@ mod layout;
 mod links;
 mod message;
 mod pace;
+mod receipts;
 mod slack;
 mod suspects;
 
@@ -34,6 +35,7 @@ pub use dispatcher::{Batch, Dispatcher, Holder, Host};
 pub(crate) use links::TOOLS;
 pub use links::WebUi;
 use message::Message;
+pub use receipts::Receipts;
 
 /// The channel of the rules that name none.
 pub const DEFAULT_CHANNEL: &str = "default";

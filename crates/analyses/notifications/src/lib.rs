@@ -9,13 +9,14 @@
 //! The [`Dispatcher`] has it [rendered](Renderer), and sends it to one of the [`Channels`].
 //!
 //! # Guarantees
-//! - A channel gets each notification at least once, and a repeat has the same ID.
+//! - A channel gets each notification at least once, and a repeat has the same ID. Only a crash during a request, a lost response
+//!   or a failure of the bucket causes one.
 //! - A subscription covers each matching line and run with a message, however late they are.
 //! - Each incident of a run is told once or counted once, and corrected once, in whichever order and however often its events are read.
 //! - A ledger and its outbox change in one step, so they can be saved at any time. What a subscription puts there has no log text.
 //!
 //! # Non-goals
-//! It knows no rules or rule groups, and stores nothing. Its caller saves the ledgers and outboxes, and decides which member has them.
+//! It knows no rules or rule groups, and stores only [`Receipts`]. Its caller saves the ledgers and outboxes, and decides which member has them.
 //!
 //! # Example
 //! ```
@@ -43,7 +44,7 @@ mod subscription;
 
 pub use channels::{
     Batch, ChannelConfig, ChannelConfigs, ChannelFormat, ChannelMetrics, Channels, DEFAULT_CHANNEL,
-    Dispatcher, Holder, Host, Transport, WebUi, validate_channels,
+    Dispatcher, Holder, Host, Receipts, Transport, WebUi, validate_channels,
 };
 pub use follower::{Follower, State, is_retryable};
 pub use ledger::Ledger;

@@ -268,9 +268,16 @@ impl Outbox {
         }
     }
 
-    /// Removes the notification `id`.
-    pub fn remove(&mut self, id: &str) {
-        self.notifications.retain(|notification| notification.id != id);
+    /// Removes the notification whose entry is `gone`, and the follow-ups that would otherwise overtake it. Returns them all.
+    pub fn withdraw(&mut self, gone: &Notification) -> Vec<Notification> {
+        let follows = |other: &Notification| {
+            let references = other.reference.zip(gone.reference);
+            other.finished_at.is_none()
+                && (&other.rule, &other.channel) == (&gone.rule, &gone.channel)
+                && references.is_some_and(|(other, gone)| other.may_follow(&gone))
+        };
+        self.notifications.retain(|own| own.id != gone.id);
+        self.notifications.extract_if(.., |own| follows(own)).chain([gone.clone()]).collect()
     }
 
     /// Reserves the memory of the outbox, and returns whether it fits. It is kept even if it does not, because it is bounded.
@@ -373,6 +380,22 @@ impl Notification {
     pub(crate) fn told_keys(&self) -> impl Iterator<Item = u64> {
         // Without a view, it only says that its event could not be read.
         (!self.view.is_empty()).then(|| self.event_keys()).into_iter().flatten()
+    }
+
+    /// Returns hashes of which it shares at least one with any notification that tells its channel the same.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = u64> {
+        self.event_keys().chain([self.id_key()])
+    }
+
+    /// Returns the [keys](Self::keys) that count as told once it is sent.
+    pub(crate) fn keys_when_sent(&self) -> impl Iterator<Item = u64> {
+        self.told_keys().chain([self.id_key()])
+    }
+
+    /// With another count, it is news although it has the same ID.
+    fn id_key(&self) -> u64 {
+        let tally = self.reference.filter(Reference::is_tally).map(|tally| (tally.last, tally.count));
+        xxhash_rust::xxh3::xxh3_64(format!("{} {} {tally:?}", self.id, self.omitted).as_bytes())
     }
 
     /// Returns the number of alerts that it stands for.

@@ -95,8 +95,21 @@ impl Reference {
         matches!(self.news, News::Repeats | News::Run(RunNews { is_digest: true, .. }))
     }
 
+    /// Returns `true` if its news is how many lines have arrived.
+    pub(crate) fn is_tally(&self) -> bool {
+        matches!(self.news, News::Repeats | News::Burst | News::Late { .. })
+    }
+
     pub(crate) fn is_for_run(&self) -> bool {
         matches!(self.news, News::Run(_))
+    }
+
+    /// Returns `true` if it is a follow-up, and `first` is the first message of an incident of the same run.
+    pub(crate) fn may_follow(&self, first: &Self) -> bool {
+        let message = |own: &Self| if let News::Run(news) = own.news { news.message } else { None };
+        self.kind == first.kind
+            && message(self) == Some(Message::FollowUp)
+            && message(first) == Some(Message::Incident)
     }
 
     /// Returns hashes of which the notifications with the same news share at least one, whichever subscriptions have made them.

@@ -92,6 +92,8 @@ contents! {
     Searches: "_skald/searches", Tenant, QuotesLogs, AsSearches;
     /// Active alerts and unsent notifications.
     AlertState: "_skald/ruler", Tenant, QuotesLogs, Omitted;
+    /// Hashes of what each ruler has sent to a channel.
+    Receipts: "_skald/receipts", Tenant, NamesOnly, Omitted;
     /// The cursor of the monitor, and the labels of the runs that it follows.
     MonitorState: "_skald/monitor", Tenant, QuotesLogs, Omitted;
     /// An index for the compacted blocks of each day.

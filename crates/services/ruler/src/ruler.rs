@@ -45,8 +45,8 @@ const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to check whether the owner of a group has lost access.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long shutdown waits for cancelled evaluations to exit.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long shutdown waits for cancelled evaluations to exit, and for receivers to answer.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name and the services that a [`Ruler`] needs.
 pub struct Dependencies {
@@ -194,9 +194,9 @@ impl Ruler {
         });
 
         let ruler = self.clone();
-        self.evaluations.spawn_cancellable("ruler-channels", async move {
-            let GroupContext { channels, clock, .. } = &ruler.context;
-            Dispatcher::new(&Outboxes(&ruler), channels, &**clock).run().await;
+        self.evaluations.spawn("ruler-channels", |stop| async move {
+            let GroupContext { channels, clock, state_store, .. } = &ruler.context;
+            Dispatcher::new(&Outboxes(&ruler), channels, &**clock, state_store.receipts(), stop).run().await;
         });
 
         if let Some(accounts) = self.rules.accounts.clone() {

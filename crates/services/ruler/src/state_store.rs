@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_notifications::Receipts;
 use skald_runtime::Clock;
 use skald_storage::layout::Content;
 use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
@@ -104,6 +105,11 @@ impl StateStore {
             lookups: Mutex::default(),
             lookup_permits: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
         }
+    }
+
+    /// Returns the receipts of this ruler, which lie beside its state and expire with it.
+    pub(crate) fn receipts(&self) -> Receipts {
+        Receipts::new(self.store.clone(), self.clock.clone(), self.ruler_name.clone())
     }
 
     /// Returns an empty reservation for [`Self::load`].
@@ -247,13 +253,15 @@ impl StateStore {
     /// Deletes the state of departed rulers, because its annotations may quote since-deleted log lines.
     pub(crate) async fn delete_expired(self: Arc<Self>) {
         self.lookups.lock().clear();
-        if let Err(error) = self.try_delete_expired().await {
-            tracing::warn!(%error, "failed to delete expired ruler states");
+        for content in [Content::AlertState, Content::Receipts] {
+            if let Err(error) = self.try_delete_expired(content).await {
+                tracing::warn!(%error, "failed to delete expired ruler states");
+            }
         }
     }
 
-    async fn try_delete_expired(&self) -> object_store::Result<()> {
-        let objects: Vec<_> = self.store.list(Some(&Path::from(STATE_PREFIX))).try_collect().await?;
+    async fn try_delete_expired(&self, content: Content) -> object_store::Result<()> {
+        let objects: Vec<_> = self.store.list(Some(&Path::from(content.path()))).try_collect().await?;
         for object in &objects {
             if object.location.extension() == Some("json") && self.is_expired(object) {
                 delete_if_exists(&self.store, &object.location).await?;

@@ -1,20 +1,20 @@
 //! Collects the pending notifications of all outboxes, and delivers them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use skald_model::TenantId;
-use skald_runtime::{Clock, KeyedLogThrottle};
+use skald_runtime::{CancellationToken, Clock, KeyedLogThrottle};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::client::{Client, Failure, Remedy};
 use super::message::Message;
 use super::pace::{Destinations, Pace};
+use super::receipts::{Keys, Receipts};
 use super::suspects::{Ids, Suspects};
 use super::{ChannelId, Channels, formats};
 use crate::outbox::{ALERTMANAGER_CHANNEL, Notification, Outbox, Outcome, Status};
@@ -25,8 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_MESSAGE_BYTES: usize = 800 << 10;
 /// Each channel has at most one request in flight, and all of them together this many.
 const MAX_CONCURRENT_MESSAGES: usize = 32;
-/// How many keys of the events that were told last are also kept apart from the outboxes.
-const MAX_RECENT_KEYS: usize = 10_000;
+/// How long a message waits for the receipts. It is then sent regardless, because it may report that the bucket has failed.
+const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Has an outbox.
 pub trait Holder: Send + Sync {
@@ -74,10 +74,10 @@ pub struct Dispatcher<'a, H> {
     host: &'a H,
     channels: &'a Channels,
     clock: &'a dyn Clock,
+    receipts: Receipts,
+    /// Ends the work, except for the requests that are under way.
+    stop: CancellationToken,
     throttle: KeyedLogThrottle,
-    /// The keys of the events that were told last, the oldest first. They outlast the outbox that had them, which may be deleted
-    /// before another subscription has read the same event.
-    recent_keys: Mutex<VecDeque<(TenantId, u64)>>,
 }
 
 /// The notifications of one outbox in a message.
@@ -97,11 +97,18 @@ struct Attempt {
 
 impl<'a, H: Host> Dispatcher<'a, H> {
     /// Creates a dispatcher, which is idle until [`Self::run`].
-    pub fn new(host: &'a H, channels: &'a Channels, clock: &'a dyn Clock) -> Self {
-        Self { host, channels, clock, throttle: KeyedLogThrottle::default(), recent_keys: Mutex::default() }
+    pub fn new(
+        host: &'a H,
+        channels: &'a Channels,
+        clock: &'a dyn Clock,
+        receipts: Receipts,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { host, channels, clock, receipts, stop, throttle: KeyedLogThrottle::default() }
     }
 
-    /// Delivers notifications until the future is dropped. An interrupted message is sent again later.
+    /// Delivers notifications until it is stopped, and then waits for the responses to its requests. If the future is dropped, an
+    /// interrupted message is sent again later.
     pub async fn run(&self) {
         let mut paces = HashMap::<ChannelId, Pace>::new();
         let mut suspects = HashMap::<ChannelId, Suspects>::new();
@@ -137,6 +144,7 @@ impl<'a, H: Host> Dispatcher<'a, H> {
                         }
                     }
                 }
+                () = self.stop.cancelled() => return attempts.for_each(async |_| {}).await,
                 _ = checks.tick() => {
                     let now = Instant::now();
                     paces.retain(|_, pace| !pace.is_rested(now));
@@ -206,16 +214,15 @@ impl<'a, H: Host> Dispatcher<'a, H> {
             batches.iter().flat_map(|batch| &batch.notifications).map(|own| own.rule.clone()).collect();
         self.host.record(&channel.tenant, &ids, &Outcome::Attempting);
 
-        let result = match Box::pin(self.host.refresh(&channel.tenant, batches)).await {
-            Ok(notifications) if notifications.is_empty() => {
-                return Attempt { channel, ids: Ids::new(), result: Ok(()) };
-            }
+        let refreshing = Box::pin(self.host.refresh(&channel.tenant, batches));
+        let result = match self.stop.run_until_cancelled(refreshing).await.unwrap_or(Ok(Vec::new())) {
             Ok(notifications) => {
+                let Some(sent) = self.send_unsent(&channel, notifications).await else {
+                    return Attempt { channel, ids: Ids::new(), result: Ok(()) };
+                };
                 // A notification that was withdrawn can return with the same ID while this message is on its way.
-                ids = notifications.iter().map(|notification| notification.id.clone()).collect();
-                let keys = notifications.iter().flat_map(Notification::told_keys).collect();
-                let result = self.send(&channel, notifications).await;
-                result.inspect(|()| self.remember(&channel.tenant, keys))
+                ids = sent.ids;
+                sent.result
             }
             Err(error) => Err(Failure::transient(error.message)),
         };
@@ -234,17 +241,56 @@ impl<'a, H: Host> Dispatcher<'a, H> {
         Attempt { channel, ids, result }
     }
 
-    fn remember(&self, tenant: &TenantId, keys: Vec<u64>) {
-        let mut recent = self.recent_keys.lock();
-        recent.extend(keys.into_iter().map(|key| (tenant.clone(), key)));
-        let excess = recent.len().saturating_sub(MAX_RECENT_KEYS);
-        recent.drain(..excess);
+    /// Sends those of `notifications` that no ruler has sent. Returns `None` if there are none, or if another ruler is sending one.
+    async fn send_unsent(
+        &self,
+        channel: &ChannelId,
+        mut notifications: Vec<Notification>,
+    ) -> Option<Attempt> {
+        if notifications.is_empty() {
+            return None;
+        }
+
+        let keys = notifications.iter().flat_map(Notification::keys).collect();
+        let claim = match self.use_receipts(channel, self.receipts.claim(channel, &keys)).await {
+            Some(claim) => Some(claim?),
+            None => None,
+        };
+        if let Some(claim) = &claim {
+            let sent = notifications.extract_if(.., |own| own.keys().any(|key| claim.sent.contains(&key)));
+            self.host.record(&channel.tenant, &sent.map(|own| own.id).collect(), &Outcome::Sent);
+        }
+
+        let ids = notifications.iter().map(|own| own.id.clone()).collect::<Ids>();
+        let keys: Keys = notifications.iter().flat_map(Notification::keys_when_sent).collect();
+        let result = if ids.is_empty() { Ok(()) } else { self.send(channel, notifications).await };
+
+        if let Some(claim) = claim {
+            let received = if result.is_ok() { keys } else { Keys::new() };
+            self.use_receipts(channel, self.receipts.release(claim, received)).await;
+        }
+        (!ids.is_empty()).then(|| Attempt { channel: channel.clone(), ids, result })
+    }
+
+    /// Returns the result of `work`, or logs why there is none.
+    async fn use_receipts<T>(
+        &self,
+        ChannelId { tenant, name }: &ChannelId,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> Option<T> {
+        let result = tokio::time::timeout(RECEIPTS_TIMEOUT, Box::pin(work)).await;
+        let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if let Err(error) = &result
+            && self.throttle.record(tenant).is_some()
+        {
+            tracing::warn!(%tenant, channel = name, %error, "failed to use the receipts, so a message may be repeated");
+        }
+        result.ok()
     }
 
     /// Finishes the notifications whose channel has already been told of their event.
     fn drop_duplicates(&self, tenant: &TenantId) {
-        let mut told: BTreeSet<_> =
-            self.recent_keys.lock().iter().filter(|(own, _)| own == tenant).map(|(_, key)| *key).collect();
+        let mut told = BTreeSet::new();
         let mut waiting = Vec::new();
         for holder in self.host.holders(Some(tenant)) {
             let outbox = holder.outbox();

@@ -49,7 +49,7 @@ impl Host for Outboxes<'_> {
         Ok(all)
     }
 
-    /// Sends each as an alert that soon resolves by itself.0.
+    /// Sends each as an alert that soon resolves by itself.
     async fn send_alerts(&self, tenant: &TenantId, notifications: Vec<Notification>) -> anyhow::Result<()> {
         let context = &self.0.context;
         let to_alert = |notification: Notification| AlertUpdate {

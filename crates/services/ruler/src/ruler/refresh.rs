@@ -1,6 +1,6 @@
 //! Brings the text of notifications up to date, just before they are sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange, Timestamp};
@@ -69,9 +69,9 @@ pub(super) async fn refresh(
         }
     }
 
-    for gone in &references {
-        withdraw(group, gone, now);
-    }
+    let withdrawn = BTreeSet::from_iter(references.iter().flat_map(|gone| withdraw(group, gone, now)));
+    ready.retain(|notification| !withdrawn.contains(&notification.id));
+
     let evaluator = ruler.evaluator(group);
     for notification in &mut ready {
         if let Some(range) = source_times(group, notification) {
@@ -93,16 +93,20 @@ fn source_times(group: &Group, notification: &Notification) -> Option<TimeRange>
     group.times_read(rule, active_at, notification.expanded_at.max(notification.fired_at))
 }
 
-fn withdraw(group: &Group, notification: &Notification, now: Timestamp) {
+/// Takes back a notification whose entry is `gone`, and returns the IDs of all that this removes from the outbox.
+fn withdraw(group: &Group, gone: &Notification, now: Timestamp) -> Vec<String> {
     let mut state = group.state.lock();
-    state.outbox.remove(&notification.id);
+    let withdrawn = state.outbox.withdraw(gone);
     for (rule, state) in group.rules.iter().zip(&mut state.rules) {
-        if rule.rule.alert == notification.rule
-            && let Some((ledger, reference)) = state.ledger.as_mut().zip(notification.reference)
+        if rule.rule.alert == gone.rule
+            && let Some(ledger) = &mut state.ledger
         {
-            ledger.withdraw(&reference, now);
+            for reference in withdrawn.iter().filter_map(|notification| notification.reference) {
+                ledger.withdraw(&reference, now);
+            }
         }
     }
+    withdrawn.into_iter().map(|notification| notification.id).collect()
 }
 
 /// Repeats the evaluations of the alerts that may quote what the request of `created_at` has deleted. An alert that no longer results,

@@ -18,8 +18,10 @@ use crate::{Cluster, NetworkFaults, rng};
 pub(super) struct Conditions {
     /// Whether it had no faults.
     pub(super) is_calm: bool,
-    /// Whether a ruler may not know what was written or told: after a crash, a lost response, or while two have owned a tenant.
+    /// Whether a ruler may not know what was written or told: after a crash, a lost response, or a fault of the store.
     pub(super) may_repeat: bool,
+    /// Whether two rulers may have owned a tenant at once. Both then write its events, but only one sends each message.
+    pub(super) has_handover: bool,
     /// When the lines with the secret were first deleted.
     pub(super) deleted_at: Option<Timestamp>,
 }
@@ -58,7 +60,8 @@ pub(super) async fn inject(
 
 impl Injector<'_> {
     async fn inject_gentle_fault(&mut self) {
-        match rng::below(6) {
+        match rng::below(9) {
+            6..9 => self.restart_rulers_in_turn().await,
             0 | 1 => {
                 self.rulers.stop_all().await;
                 self.outage().await;
@@ -140,7 +143,8 @@ impl Injector<'_> {
         rulers.start_all();
     }
 
-    async fn restart_rulers_in_turn(&self) {
+    async fn restart_rulers_in_turn(&mut self) {
+        self.conditions.has_handover = true;
         for _ in 0..self.rulers.count {
             self.rulers.stop_oldest().await;
             sleep(rng::millis_between(1000, 20_000)).await;

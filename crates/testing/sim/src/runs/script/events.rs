@@ -132,7 +132,9 @@ impl<'a> Chronicle<'a> {
         }
 
         let follow_ups = record.events.iter().filter(|event| event.follow_up).count();
-        let is_written_once = !self.conditions.may_repeat && self.conditions.deleted_at.is_none();
+        let is_written_once = !self.conditions.may_repeat
+            && !self.conditions.has_handover
+            && self.conditions.deleted_at.is_none();
         let openings = record.events.iter().filter(|event| event.kind == first.kind).count();
         if is_written_once && follow_ups > 1 {
             Some("has several follow-ups")
