@@ -9,7 +9,9 @@ use regex_syntax::hir::{Hir, HirKind};
 
 use super::cancellable::CancellableSearch;
 use super::error::{ErrorCode, RegexError};
-use super::{Mode, Regex, translate};
+use super::recent::{self, Key};
+use super::translate::{self, Translation};
+use super::{Mode, Regex};
 
 /// Size limit for each NFA of an expression.
 const MAX_AUTOMATON_BYTES: usize = 10 << 20;
@@ -87,27 +89,42 @@ impl RegexBudget {
     /// Fails with Go's message if the pattern is invalid, or "expression too large" if it is over budget.
     pub fn compile(&mut self, pattern: &str, mode: Mode) -> Result<Regex, RegexError> {
         let translated = translate::translate(pattern)?;
-        let text = match mode {
-            Mode::Anchored => format!("\\A(?s:{})\\z", translated.text),
-            Mode::Search => translated.text,
-        };
-
         self.steps = self.steps.saturating_add(translated.class_steps);
         self.is_exceeded |= self.steps > self.max.saturating_mul(STEPS_PER_BYTE);
         if self.is_exceeded || self.used == self.max {
             return Err(self.reject(pattern));
         }
 
-        // The translation has validated the syntax, so any failure below is reported as exceeding a limit.
-        let hir = syntax::parse_with(&text, &syntax::Config::new().utf8(false))
-            .map_err(|_| self.reject(pattern))?;
-        let engine = meta::Builder::new()
-            .configure(self.engine_config())
-            .build_from_hir(&hir)
-            .map_err(|_| self.reject(pattern))?;
-        if !self.try_charge(engine.memory_usage(), translated.groups.len()) {
+        let key = Key { pattern: pattern.into(), mode, cache_bytes: self.cache_bytes() };
+        let regex = match recent::get(&key) {
+            Some(regex) => regex,
+            None => {
+                // The translation has validated the syntax, so any failure is reported as exceeding a limit.
+                let regex = self.build(&key, translated).ok_or_else(|| self.reject(pattern))?;
+                recent::insert(key, &regex);
+                regex
+            }
+        };
+        if !self.try_charge(regex.engine.memory_usage(), regex.groups.len()) {
             return Err(self.reject(pattern));
         }
+        Ok(regex)
+    }
+
+    fn build(&self, Key { pattern, mode, cache_bytes }: &Key, translated: Translation) -> Option<Regex> {
+        let text = match mode {
+            Mode::Anchored => format!("\\A(?s:{})\\z", translated.text),
+            Mode::Search => translated.text,
+        };
+        let hir = syntax::parse_with(&text, &syntax::Config::new().utf8(false)).ok()?;
+
+        let max_bytes = MAX_AUTOMATON_BYTES.min(self.max - self.used);
+        let config = meta::Config::new().nfa_size_limit(Some(max_bytes)).utf8_empty(false);
+        let config = match cache_bytes {
+            Some(bytes) => config.hybrid_cache_capacity(*bytes),
+            None => config.hybrid(false).backtrack(false),
+        };
+        let engine = meta::Builder::new().configure(config).build_from_hir(&hir).ok()?;
 
         // The engine has its own literal prefilter, but uses it only for unanchored searches.
         let prefilter = match mode {
@@ -117,8 +134,8 @@ impl RegexBudget {
             Mode::Search => None,
         };
         let cancellable = CancellableSearch::new_if_large(&text, engine.memory_usage()).map(Arc::new);
-        Ok(Regex {
-            pattern: pattern.into(),
+        Some(Regex {
+            pattern: pattern.clone(),
             translated: text.into(),
             groups: translated.groups.into(),
             engine: Arc::new(engine),
@@ -133,21 +150,12 @@ impl RegexBudget {
         ErrorCode::TooLarge.at(pattern)
     }
 
-    /// Returns the limits for the next expression.
-    fn engine_config(&self) -> meta::Config {
-        let remaining = self.max - self.used;
-        let config =
-            meta::Config::new().nfa_size_limit(Some(remaining.min(MAX_AUTOMATON_BYTES))).utf8_empty(false);
-
-        // Later expressions get smaller lazy DFA caches, which bounds the total size of the caches.
+    /// Returns the capacity of the next expression's lazy DFA. Later ones get less or none, which bounds the total.
+    fn cache_bytes(&self) -> Option<usize> {
         match self.compiled {
-            0..MAX_LARGE_CACHES => {
-                config.hybrid_cache_capacity((self.max / MAX_LARGE_CACHES).min(LARGE_CACHE_BYTES))
-            }
-            MAX_LARGE_CACHES..MAX_CACHES => {
-                config.hybrid_cache_capacity((self.max / MAX_CACHES).min(SMALL_CACHE_BYTES))
-            }
-            _ => config.hybrid(false).backtrack(false),
+            0..MAX_LARGE_CACHES => Some((self.max / MAX_LARGE_CACHES).min(LARGE_CACHE_BYTES)),
+            MAX_LARGE_CACHES..MAX_CACHES => Some((self.max / MAX_CACHES).min(SMALL_CACHE_BYTES)),
+            _ => None,
         }
     }
 

@@ -6,6 +6,7 @@
 mod budget;
 mod cancellable;
 mod error;
+mod recent;
 mod translate;
 mod wildcard;
 
@@ -36,7 +37,7 @@ pub struct Regex {
 }
 
 /// How an expression is matched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
     /// For label matchers: must match the entire value, and `.` matches a newline.
     Anchored,
