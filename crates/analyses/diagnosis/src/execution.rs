@@ -10,24 +10,20 @@ pub(crate) mod unit;
 pub(crate) mod verdict;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use skald_formats::state_report::{State, TERMINATED};
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 
 use self::id::{IncidentId, IncidentKind};
-pub use self::retries::CRASH_LOOP;
 use self::retries::SHUTDOWN_TIME;
+pub use self::retries::{CRASH_LOOP, RETRY_GRACE};
 use self::unit::{Blame, Execution};
 use self::verdict::{Problem, Verdict};
-use crate::events::platform::describe_stop;
+use crate::events::platform::{describe_stop, has_reached_time_limit};
 use crate::outcome::finding::Status;
 use crate::reading::job::Job;
 use crate::reading::launch::{Launch, Reports, Subject};
-
-/// A failure is no incident if the same part starts again within this time.
-pub const RETRY_GRACE: Duration = retries::GRACE;
 
 /// The executions of a run, in the order of their starts. There is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,7 +245,7 @@ fn is_stopped_with(job: &Execution, command: &Execution) -> bool {
 
 /// Returns `true` if `command` has exited without a signal, well before `job` reached its time limit.
 fn has_exited_before_limit(job: &Execution, command: &Execution) -> bool {
-    job.report.reason == "TIMEOUT"
+    has_reached_time_limit(&job.report)
         && command.report.reason.is_empty()
         && command.report.exit_code.is_some_and(|code| code < 128)
         && job.last.since(command.last) > RETRY_GRACE

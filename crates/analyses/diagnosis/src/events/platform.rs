@@ -75,10 +75,15 @@ fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {
     (fatal(exits::role(signal)), exit + &details)
 }
 
+/// Returns `true` if the platform has ended the attempt because its time was up.
+pub(crate) fn has_reached_time_limit(report: &StateReport) -> bool {
+    matches!(report.reason.as_str(), "TIMEOUT" | "DEADLINE" | "DeadlineExceeded" | RUN_TIMEOUT)
+}
+
 /// Returns why the platform itself has ended the attempt, in words that `known_failures.yaml` knows.
 pub(crate) fn describe_stop(report: &StateReport) -> Option<&'static str> {
     Some(match report.reason.as_str() {
-        "TIMEOUT" | "DEADLINE" | "DeadlineExceeded" | RUN_TIMEOUT => "reached its time limit",
+        _ if has_reached_time_limit(report) => "reached its time limit",
         "OUT_OF_MEMORY" | "OOMKilled" => "killed because it ran out of memory",
         "NODE_FAIL" | "BOOT_FAIL" | "NodeLost" | "DeletionByPodGC" | "DeletionByTaintManager" => {
             "ended by a node failure"

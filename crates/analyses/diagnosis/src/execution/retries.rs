@@ -14,8 +14,8 @@ use crate::reading::launch::{Launch, MAX_STATE_AGE};
 
 /// A program that has crashed this many times in a row is in a *crash loop*, which is an incident although the program is started again.
 pub const CRASH_LOOP: usize = 10;
-/// See [`RETRY_GRACE`](super::RETRY_GRACE).
-pub(super) const GRACE: Duration = Duration::from_secs(10);
+/// A failure is no incident if the same part starts again within this time.
+pub const RETRY_GRACE: Duration = Duration::from_secs(10);
 /// What a platform says of a job within this time after a command has failed is about that failure.
 pub(super) const SHUTDOWN_TIME: Duration = Duration::from_mins(2);
 /// A crash loop is an incident again after this time.
@@ -119,7 +119,7 @@ pub(super) fn link(all: &mut [Execution], observed: Timestamp) {
             let next = &all[next];
             let is_requeued =
                 next.attempt > failed.attempt && next.times().start.since(failed.last) <= SHUTDOWN_TIME;
-            let is_restarted = next.start().is_some_and(|start| start.since(failed.last) <= GRACE);
+            let is_restarted = next.start().is_some_and(|start| start.since(failed.last) <= RETRY_GRACE);
 
             let own = &mut all[position];
             own.latest_retry = Some(latest);
@@ -156,7 +156,7 @@ fn link_command(all: &mut [Execution], position: usize, starts: &Starts, observe
 
     if is_retried && let Some(((start, _), (_, latest))) = next.zip(latest) {
         own.latest_retry = Some(*latest);
-        if !is_in_loop(own) && (start.since(own.last) <= GRACE || !own.report.state.is_final()) {
+        if !is_in_loop(own) && (start.since(own.last) <= RETRY_GRACE || !own.report.state.is_final()) {
             own.blame = Blame::Retried;
         }
     }
