@@ -20,11 +20,11 @@ use skald_rpc::memory::{RequestMemory, is_memory_error};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 use self::part::{Example, Part};
-use crate::airflow;
 use crate::candidate::{MAX_MATCHER_VALUES, SERVICE, add_matcher, any_of, label_filters, none_of};
 use crate::mentions::any_word;
 use crate::resolve::MARGIN;
 use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
+use crate::{airflow, events};
 
 /// Reading more than this takes a querier most of the default query timeout.
 const MAX_SCANNED_BYTES: u64 = 16 << 30;
@@ -129,6 +129,14 @@ pub(crate) struct Member<'s> {
     pub(crate) stream: &'s Substream,
     pub(crate) file: Option<RunFile>,
     pub(crate) identity: Identity,
+}
+
+/// What makes a stream a part of a run without a look at its lines, apart from its labels.
+struct Declared {
+    /// The tenant's `run_selectors`.
+    selectors: Vec<Selector>,
+    /// The pods that have events.
+    pods: BTreeSet<RunKey>,
 }
 
 /// The values of the identifying labels of the entries that a query has matched.
@@ -278,12 +286,13 @@ impl Pages {
         let has_key = |key: &&str| streams.iter().any(|stream| stream.labels.get(key).is_some());
         self.keys.extend(crate::grouping::known_keys().filter(has_key));
 
-        let selectors = self.selectors.clone();
+        let declared =
+            Declared { selectors: self.selectors.clone(), pods: self.recorded_pods(&streams, reach).await? };
         let sort = move |_: &_| {
-            let undecided = undecided_matchers(&identify(&streams, &selectors));
-            Ok((streams, selectors, undecided))
+            let undecided = undecided_matchers(&declared.identify(&streams));
+            Ok((streams, declared, undecided))
         };
-        let (streams, selectors, undecided) = self.analyzer.compute(sort).await?;
+        let (streams, declared, undecided) = self.analyzer.compute(sort).await?;
         let mut training = Matches(Vec::new());
         if let (Reach::Lines(range), Some(matchers)) = (reach, undecided) {
             let query =
@@ -295,7 +304,7 @@ impl Pages {
         }
 
         let choose = move |_: &_| {
-            let members = identify(&streams, &selectors);
+            let members = declared.identify(&streams);
             let mut chosen = training.runs(&members);
             chosen.extend(members.iter().filter(|member| member.identity.is_declared).map(Member::key));
             for service in members.iter().filter(|member| member.identity.is_service) {
@@ -307,6 +316,27 @@ impl Pages {
             Ok(collect(&members, &chosen))
         };
         self.analyzer.compute(choose).await
+    }
+
+    /// Returns the pods that have events as runs. The monitor has seen their steps, so their lines need no search for one.
+    async fn recorded_pods(&self, streams: &[Substream], reach: Reach) -> Result<BTreeSet<RunKey>> {
+        let sources =
+            streams.iter().filter_map(|own| identity::origin(&own.stream).source(origin::Part::Pod));
+        let names = BTreeSet::from_iter(sources.map(|source| source.name));
+        let Reach::Lines(range) = reach else { return Ok(BTreeSet::new()) };
+        if names.is_empty() || self.analyzer.tenant.is_multi_tenant() {
+            return Ok(BTreeSet::new());
+        }
+
+        let events = Selection { query: events::query_by(&names), range };
+        let Matches(groups) = match Matches::read(&self.analyzer.for_skald(), &events).await {
+            // A smaller page would have as many events.
+            Err(error) if is_memory_error(&error) => return Ok(BTreeSet::new()),
+            matches => matches?,
+        };
+        let identities = groups.iter().filter_map(|labels| Identity::new(labels, None, &[]));
+        let pods = identities.filter(|identity| names.contains(identity.by));
+        Ok(pods.map(|pod| RunKey { by: pod.by.to_owned(), run: pod.run }).collect())
     }
 
     /// Replaces the `streams` of `part` by their substreams, as far as the `reach` allows.
@@ -397,16 +427,19 @@ fn undecided_matchers(members: &[Member<'_>]) -> Option<Vec<String>> {
 
     let mut values = BTreeMap::<_, BTreeSet<_>>::new();
     for Member { identity, stream, .. } in decided {
-        if !identity::is_process(identity.by) {
+        let is_declared_pod = identity.is_declared && origin::Part::Pod.names().contains(&identity.by);
+        if is_declared_pod || !identity::is_process(identity.by) {
             values.entry(identity.by).or_default().extend(stream.stream.get(identity.by));
         }
     }
     let exclusion = |(name, values): (&str, BTreeSet<&str>)| {
         let mut own = undecided.iter().filter_map(|member| member.stream.stream.get(name));
-        // An undecided run may have a file that lies outside the range.
-        if name == FILENAME {
-            let is_useful = (1..=MAX_MATCHER_VALUES).contains(&values.len());
-            (is_useful && !own.any(|path| values.contains(path))).then(|| none_of(name, &values))
+        let is_shared = own.clone().any(|value| values.contains(value));
+        let others =
+            ((1..=MAX_MATCHER_VALUES).contains(&values.len()) && !is_shared).then(|| none_of(name, &values));
+        // An undecided run may have a file that lies outside the range, and a pod may be both a label and structured metadata.
+        if name == FILENAME || identity::is_process(name) {
+            others
         } else {
             own.next().is_none().then(|| Matcher::equal(name, "").to_string())
         }
@@ -452,6 +485,17 @@ pub(crate) fn identify<'s>(streams: &'s [Substream], selectors: &[Selector]) -> 
 impl Member<'_> {
     pub(crate) fn key(&self) -> (&str, &str) {
         (self.identity.by, &self.identity.run)
+    }
+}
+
+impl Declared {
+    fn identify<'s>(&self, streams: &'s [Substream]) -> Vec<Member<'s>> {
+        let mut members = identify(streams, &self.selectors);
+        for Member { identity, .. } in &mut members {
+            let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
+            identity.is_declared |= self.pods.contains(&key);
+        }
+        members
     }
 }
 

@@ -401,6 +401,13 @@ pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Opti
     Ok((incidents.len() > 1).then_some(Seen { times: incidents.len() as u64, first }))
 }
 
+/// Returns a query for the events of the runs that are identified by one of the labels `names`.
+pub(crate) fn query_by(names: &BTreeSet<&str>) -> String {
+    // This matches `by` and `run_by`.
+    let fields = Vec::from_iter(names.iter().map(|name| quote(&format!(r#"by":"{name}""#))));
+    format!("{} |= {}", selector(Kinds::All, &[]), fields.join(" or "))
+}
+
 fn selector(kinds: Kinds, matchers: &[String]) -> String {
     let mut all = vec![match kinds {
         Kinds::Changes => format!(r#"{}="{}""#, events::LABEL, events::RUN),
