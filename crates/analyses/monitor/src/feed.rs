@@ -53,7 +53,14 @@ pub struct Cursor {
     pub time: Timestamp,
     /// When each ingester last answered. Empty if the cursor comes from another process.
     #[serde(skip)]
-    ingesters: BTreeMap<String, Instant>,
+    ingesters: BTreeMap<String, Position>,
+}
+
+/// The last answer of an ingester.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Position {
+    asked_at: Instant,
+    next_serial: u64,
 }
 
 /// What has arrived for a selector.
@@ -103,7 +110,7 @@ impl Cursor {
 
     /// Returns how far back the ingester `name` must look if it is asked `at` that instant and `time`.
     fn lookback(&self, name: &str, at: Instant, time: Timestamp) -> Duration {
-        self.ingesters.get(name).map_or(time.since(self.time) + MAX_CLOCK_SKEW, |answered| at - *answered)
+        self.ingesters.get(name).map_or(time.since(self.time) + MAX_CLOCK_SKEW, |last| at - last.asked_at)
     }
 }
 
@@ -240,8 +247,20 @@ fn flushed_arrival(span: &ArrivalSpan, cursor: Timestamp) -> Arrival {
 
 impl Round {
     /// Returns what the ingesters report. Replicas report the same.
-    pub(crate) fn arrivals(&self) -> impl Iterator<Item = &Arrivals> {
+    fn arrivals(&self) -> impl Iterator<Item = &Arrivals> {
         self.answers.values().flatten().flat_map(|answer| &answer.report.tenants)
+    }
+
+    /// Returns the [arrivals](Self::arrivals), each with the serial number from which its streams are new since `cursor`. Those with a
+    /// lower one are only in the overlap of two rounds.
+    pub(crate) fn arrivals_since(&self, cursor: &Cursor) -> impl Iterator<Item = (&Arrivals, u64)> {
+        let reports =
+            self.answers.iter().filter_map(|(name, answer)| Some((name, &answer.as_ref().ok()?.report)));
+        reports.flat_map(|(name, report)| {
+            let last = if report.has_gap { None } else { cursor.ingesters.get(name) };
+            let first_serial = last.map_or(0, |last| last.next_serial);
+            report.tenants.iter().map(move |arrivals| (arrivals, first_serial))
+        })
     }
 
     /// Returns why the round is incomplete, if it is.
@@ -261,7 +280,10 @@ impl Round {
     /// Returns `cursor`, moved past this round.
     pub(crate) fn advance(&self, cursor: &Cursor) -> Cursor {
         let positions = self.answers.iter().filter_map(|(name, answer)| {
-            let position = if answer.is_ok() { self.asked_at } else { *cursor.ingesters.get(name)? };
+            let position = match answer {
+                Ok(answer) => Position { asked_at: self.asked_at, next_serial: answer.report.next_serial },
+                Err(_) => *cursor.ingesters.get(name)?,
+            };
             Some((name.clone(), position))
         });
         Cursor {
@@ -372,6 +394,30 @@ mod tests {
         );
     }
 
+    #[test]
+    fn streams_of_the_last_round_are_not_new_unless_the_ingester_has_restarted() {
+        let start = Instant::now();
+        let round = |seconds, next_serial, has_gap| {
+            let arrivals = Arrivals {
+                tenant: TenantId::new("t").unwrap(),
+                ranges: Vec::new(),
+                streams: Vec::new(),
+                event_ranges: Vec::new(),
+                history_ranges: Vec::new(),
+            };
+            let report = ArrivalReport { tenants: vec![arrivals], has_gap, next_serial };
+            let answers = [("a".to_owned(), Ok(Answer { lookback: Duration::ZERO, report }))].into();
+            Round { answers, ..round(start, seconds, None) }
+        };
+        let first_serial = |round: Round, cursor| round.arrivals_since(cursor).next().unwrap().1;
+
+        let new = Cursor::default();
+        let cursor = round(10, 7, false).advance(&new);
+        assert_eq!(first_serial(round(10, 7, false), &new), 0);
+        assert_eq!(first_serial(round(20, 9, false), &cursor), 7);
+        assert_eq!(first_serial(round(20, 2, true), &cursor), 0);
+    }
+
     fn selector(text: &str) -> Selector {
         skald_model::label_text::parse_selector(text).unwrap()
     }
@@ -414,6 +460,7 @@ mod tests {
             is_history,
             lateness: Duration::ZERO,
             late_at: 0,
+            serial: 0,
         };
         let arrivals = Arrivals {
             tenant: TenantId::new("t").unwrap(),

@@ -183,9 +183,10 @@ impl Monitor {
             None => self.polling.clear(),
         }
         let received = self.cursor.time;
-        for arrivals in round.arrivals() {
+        let cursor = self.cursor.clone();
+        for (arrivals, first_serial) in round.arrivals_since(&cursor) {
             if let Some(slot) = self.slot(&arrivals.tenant) {
-                slot.inbox.add(arrivals, received);
+                slot.inbox.add(arrivals, first_serial, received);
             }
         }
 

@@ -93,13 +93,14 @@ struct Watch {
 }
 
 impl Inbox {
-    /// Adds entries that were `received` at that time or later.
-    pub(crate) fn add(&mut self, arrivals: &Arrivals, received: Timestamp) {
+    /// Adds entries that were `received` at that time or later. Streams whose serial number is below `first_serial` have been added before.
+    pub(crate) fn add(&mut self, arrivals: &Arrivals, first_serial: u64, received: Timestamp) {
         let mut unknown = &arrivals.ranges[..];
         if !arrivals.streams.is_empty() && self.streams.len() <= MAX_INBOX_STREAMS {
             let novelty =
                 |stream: &StreamArrival| Novelty::new(stream.is_history, stream.times.end, received);
-            self.streams.extend(arrivals.streams.iter().map(|stream| (stream.clone(), novelty(stream))));
+            let new = arrivals.streams.iter().filter(|stream| stream.serial >= first_serial);
+            self.streams.extend(new.map(|stream| (stream.clone(), novelty(stream))));
             unknown = &[];
         }
 

@@ -503,6 +503,7 @@ mod tests {
             is_history: false,
             lateness: Duration::ZERO,
             late_at: 0,
+            serial: 0,
         };
         for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
             let record = record(phase);

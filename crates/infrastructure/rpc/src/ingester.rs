@@ -104,6 +104,8 @@ pub struct ArrivalReport {
     pub tenants: Vec<Arrivals>,
     /// Whether the ingester does not remember as far back as was asked. What it has forgotten is in the tables.
     pub has_gap: bool,
+    /// What arrives from now on gets at least this [`StreamArrival::serial`], unless the ingester restarts.
+    pub next_serial: u64,
 }
 
 /// An entry that is older than this when it arrives is *late*.
@@ -130,6 +132,8 @@ pub struct StreamArrival {
     pub lateness: Duration,
     /// When the stream last got an entry that was older than [`ON_TIME`], or 0.
     pub late_at: skald_model::Timestamp,
+    /// The number of pushes that the ingester had taken before the last one of this stream.
+    pub serial: u64,
 }
 
 /// The timestamps of the entries that a tenant has recently pushed.

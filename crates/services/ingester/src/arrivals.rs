@@ -36,6 +36,7 @@ pub(crate) struct ArrivalLog {
 struct State {
     tenants: BTreeMap<TenantId, Tenant>,
     note_bytes: usize,
+    next_serial: u64,
     pruned: Instant,
 }
 
@@ -67,6 +68,7 @@ struct Note {
     live: Option<Instant>,
     lateness: Duration,
     late_at: Timestamp,
+    serial: u64,
 }
 
 impl ArrivalLog {
@@ -74,7 +76,12 @@ impl ArrivalLog {
         let started = Instant::now();
         Self {
             started,
-            state: Mutex::new(State { tenants: BTreeMap::new(), note_bytes: 0, pruned: started }),
+            state: Mutex::new(State {
+                tenants: BTreeMap::new(),
+                note_bytes: 0,
+                next_serial: 0,
+                pruned: started,
+            }),
         }
     }
 
@@ -122,7 +129,10 @@ impl ArrivalLog {
         let log_slots = if stamp.is_history { &mut tenant.history_slots } else { &mut tenant.slots };
         log_slots.add(&found, arrived);
         tenant.event_slots.add(&found_events, arrived);
+        let serial = state.next_serial;
+        state.next_serial += 1;
         for (id, mut note) in notes {
+            note.serial = serial;
             if stamp.is_history {
                 note = Note { live: None, lateness: Duration::ZERO, late_at: 0, ..note };
             }
@@ -145,7 +155,8 @@ impl ArrivalLog {
 
         let mut tenants = Vec::new();
         let mut spare_bytes = MAX_REPORT_BYTES;
-        for (id, tenant) in &self.state.lock().tenants {
+        let state = self.state.lock();
+        for (id, tenant) in &state.tenants {
             let ranges = tenant.slots.ranges(is_new);
             let event_ranges = tenant.event_slots.ranges(is_new);
             let history_ranges = tenant.history_slots.ranges(is_new);
@@ -170,11 +181,16 @@ impl ArrivalLog {
                     is_history: !note.live.is_some_and(is_new),
                     lateness: note.lateness,
                     late_at: note.late_at,
+                    serial: note.serial,
                 }));
             }
             tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges, history_ranges });
         }
-        ArrivalReport { tenants, has_gap: within > RETENTION || is_new(self.started) }
+        ArrivalReport {
+            tenants,
+            has_gap: within > RETENTION || is_new(self.started),
+            next_serial: state.next_serial,
+        }
     }
 }
 
@@ -218,6 +234,7 @@ impl Note {
             live: Some(now),
             lateness,
             late_at: if lateness > ON_TIME { received } else { 0 },
+            serial: 0,
         })
     }
 
@@ -230,6 +247,7 @@ impl Note {
         self.live = self.live.max(later.live);
         self.lateness = self.lateness.max(later.lateness);
         self.late_at = self.late_at.max(later.late_at);
+        self.serial = later.serial;
     }
 
     fn bytes(&self) -> usize {

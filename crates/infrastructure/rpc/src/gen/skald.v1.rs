@@ -883,6 +883,9 @@ pub struct ArrivalsResponse {
     /// Whether the ingester does not remember as far back as was asked.
     #[prost(bool, tag = "2")]
     pub has_gap: bool,
+    /// The serial number of the next push.
+    #[prost(uint64, tag = "3")]
+    pub next_serial: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TenantArrivals {
@@ -920,6 +923,9 @@ pub struct StreamArrival {
     pub late_at: i64,
     #[prost(bytes = "bytes", optional, tag = "9")]
     pub substream: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The serial number of the stream's last push.
+    #[prost(uint64, tag = "10")]
+    pub serial: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportsRequest {

@@ -132,10 +132,11 @@ impl Ingester for IngesterClient {
         let req = request_with_deadline(message, deadline);
         let response =
             self.connection.call("ingester arrivals", deadline, self.client().arrivals(req)).await?;
-        let proto::ArrivalsResponse { tenants, has_gap } = response.into_inner();
+        let proto::ArrivalsResponse { tenants, has_gap, next_serial } = response.into_inner();
         Ok(ArrivalReport {
             tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
             has_gap,
+            next_serial,
         })
     }
 
@@ -296,6 +297,7 @@ impl ingester_server::Ingester for Adapter {
         let arrivals = self.0.arrivals(within).await.map_err(to_status)?;
         Ok(Response::new(proto::ArrivalsResponse {
             has_gap: arrivals.has_gap,
+            next_serial: arrivals.next_serial,
             tenants: arrivals.tenants.into_iter().map(arrivals_to_proto).collect(),
         }))
     }
@@ -358,6 +360,7 @@ fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
         is_history: stream.is_history,
         lateness_millis: stream.lateness.as_millis() as u64,
         late_at: stream.late_at,
+        serial: stream.serial,
     });
     proto::TenantArrivals {
         tenant: arrivals.tenant.as_str().to_owned(),
@@ -383,6 +386,7 @@ fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
             is_history: stream.is_history,
             lateness: Duration::from_millis(stream.lateness_millis),
             late_at: stream.late_at,
+            serial: stream.serial,
         })
     });
     Ok(Arrivals {
