@@ -10,6 +10,7 @@ pub(crate) mod unit;
 pub(crate) mod verdict;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use skald_formats::state_report::{State, TERMINATED};
 use skald_model::time::TimestampExt as _;
@@ -84,10 +85,19 @@ impl Executions {
         };
         let has_earlier = self.all[..index].iter().any(|other| shares_lines(&other));
         let next = self.all[index + 1..].iter().filter(shares_lines).find(|next| next.first > own.last);
-        TimeRange::new(
+        let mut times = TimeRange::new(
             if has_earlier { own.first } else { Timestamp::MIN },
             next.map_or(Timestamp::MAX, |next| next.first),
-        )
+        );
+
+        // The job around a command has lines of its own. Only the cause of a failure may be logged after the end.
+        if !are_labelled && own.job.is_some() {
+            times.start = own.first;
+            if own.report.state == State::Succeeded {
+                times.end = times.end.min(own.last.plus(Duration::from_secs(1)));
+            }
+        }
+        times
     }
 
     /// Returns the execution that stands for the run if no other has a problem: the platform's job, or else the newest command.

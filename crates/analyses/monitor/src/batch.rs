@@ -130,7 +130,7 @@ impl<'a> Batch<'a> {
                 && !stamp.is_history
                 && !description.is_provisional();
             if may_explain && recorded.has_new_cause(&verdicts[index], cause) {
-                recorded.explain(cause, stamp);
+                recorded.explain(&verdicts[index], cause, stamp);
                 return (position, Role::Explains);
             }
             if recorded.is_erased {
@@ -221,7 +221,9 @@ impl<'a> Batch<'a> {
         // The incident of a crash loop may be about another of its launches.
         let verdicts = BTreeSet::from_iter(self.matching.verdicts[own].into_iter().chain([index]));
         let others = verdicts.iter().filter_map(|index| self.matching.about.get(index)).flatten().copied();
-        others.filter(|other| incidents[*other].yields_to(&incidents[own])).collect()
+        let withdrawn = self.matching.withdrawn.get(&index).into_iter().flatten().copied();
+        let withdrawn = withdrawn.filter(|other| *other != own && incidents[*other].is_open());
+        others.filter(|other| incidents[*other].yields_to(&incidents[own])).chain(withdrawn).collect()
     }
 
     /// Has `event` resolve them. The message of their successor is their correction.
@@ -253,10 +255,14 @@ impl<'a> Batch<'a> {
             && matches!(role, Some(Role::Mentions | Role::Explains))
             && self.previous.is_some_and(|previous| previous.phase == phase);
         let is_loop = problem.is_some_and(|problem| problem.is_shared);
-        let is_noise = is_same && (is_loop || change == Some(EventKind::Ended));
+        let is_noise = is_same && (is_loop || change == Some(phase.event_kind()));
         let kind = match (role, if is_noise { None } else { change }) {
             (Some(Role::Opens), Some(EventKind::Interrupted)) => EventKind::Interrupted,
             (Some(Role::Opens | Role::Restores), _) => phase.event_kind(),
+            // The incident has had an event of that kind, and only the run is new to this state.
+            (Some(Role::Mentions), Some(EventKind::Diverged | EventKind::Stalled)) if erased.is_none() => {
+                EventKind::Resumed
+            }
             (_, Some(kind)) => kind,
             (Some(Role::Explains), None) => EventKind::Revised,
             (Some(Role::Mentions), None) if !self.superseded(*decisive).is_empty() => EventKind::Revised,

@@ -74,6 +74,8 @@ pub(crate) struct Matching {
     pub(crate) incidents: Vec<Option<usize>>,
     /// The reverse of `verdicts`: all incidents that are about a verdict.
     pub(crate) about: BTreeMap<usize, Vec<usize>>,
+    /// The incidents that retried executions have turned out not to have, by the verdict on the latest retry.
+    pub(crate) withdrawn: BTreeMap<usize, Vec<usize>>,
 }
 
 impl Matching {
@@ -113,8 +115,12 @@ impl Incidents {
         self.adopt_inferred(verdicts, &mut matching);
         self.adopt_orphans(verdicts, &mut matching);
         for (position, index) in matching.verdicts.iter().enumerate() {
-            if let Some(index) = index {
-                matching.about.entry(*index).or_default().push(position);
+            let Some(index) = *index else { continue };
+            matching.about.entry(index).or_default().push(position);
+            if let Some(retry) = verdicts[index].latest_retry
+                && verdicts[index].problem.is_none_or(|problem| problem.kind != self.0[position].kind)
+            {
+                matching.withdrawn.entry(retry).or_default().push(position);
             }
         }
         matching
@@ -175,12 +181,13 @@ impl Incidents {
         for (position, recorded) in orphans.filter(|(_, recorded)| !recorded.is_inferred()) {
             let own = matching.verdicts[position].map(|index| &verdicts[index]);
             let is_heir = |verdict: &Verdict| match own {
-                None => verdict.execution == ExecutionId::INFERRED && recorded.may_share_command(verdict),
+                None => verdict.execution == ExecutionId::INFERRED,
                 Some(own) => own.command.is_none() && own.latest_retry.is_none() && verdict.command.is_some(),
             };
             let heir = verdicts.iter().zip(&matching.incidents).position(|(verdict, incident)| {
                 incident.is_none()
                     && recorded.stands_for(verdict)
+                    && recorded.may_share_command(verdict)
                     && verdict.times.overlaps(recorded.first, recorded.opened_at)
                     && is_heir(verdict)
             });
@@ -374,19 +381,30 @@ impl Recorded {
         self.awaits_cause() && differs && cause.confidence > Confidence::Low && is_explained
     }
 
-    /// Returns `true` if the incident `other` of the same execution takes its place: a failure ends a hang, a failure has turned out to
-    /// be another problem, or two that were told of different executions have turned out to be one.
+    /// Returns `true` if the incident `other` of the same execution takes its place: a failure ends a hang, a silence or a failure has
+    /// turned out to be another problem, or two that were told of different executions have turned out to be one.
     pub(crate) fn yields_to(&self, other: &Self) -> bool {
+        let is_disproved = match self.kind {
+            IncidentKind::Failed | IncidentKind::Lost => true,
+            IncidentKind::Stalled if other.kind == IncidentKind::Diverged => true,
+            _ => other.kind == IncidentKind::Failed,
+        };
         self.is_open()
-            && [self.kind, other.kind].contains(&IncidentKind::Failed)
+            && is_disproved
             && (self.kind != other.kind || self.execution.name() != other.execution.name())
     }
 
-    /// Records its follow-up.
-    pub(crate) fn explain(&mut self, cause: Cause, stamp: Stamp) {
+    /// Records its follow-up, which says that it is about the execution of `verdict`.
+    pub(crate) fn explain(&mut self, verdict: &Verdict, cause: Cause, stamp: Stamp) {
         self.restore(cause);
         self.has_follow_up = true;
         self.stamp = stamp;
+        if verdict.execution != ExecutionId::INFERRED {
+            self.execution = verdict.execution;
+            self.command = verdict.command;
+            self.first = verdict.times.start;
+            self.last = verdict.times.end - 1;
+        }
     }
 
     /// Records that its erased event is written again, with the `cause` that remains.

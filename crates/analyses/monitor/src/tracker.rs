@@ -379,11 +379,11 @@ impl Tracker {
                 let is_new = self.report_at > self.examined_at;
                 return if is_new { self.report_at } else { self.line_at.min(held_at) }.plus(interval / 2);
             }
-            // While old steps arrive, an agent is catching up.
+            // While old steps or reports arrive, an agent is catching up.
             Status::Stalled | Status::Lost | Status::Stopped
                 if !has_peers && self.own_time(now).since(self.newest) > LONG_SILENCE =>
             {
-                self.line_at
+                self.line_at.max(self.report_at)
             }
             Status::Failed if self.alarm_at > 0 && (has_peers || self.alarm_at >= self.step_at) => {
                 self.alarm_at.min(held_at)
