@@ -277,6 +277,21 @@ fn job_without_steps_recovers_by_logging_on() {
 }
 
 #[test]
+fn lines_of_a_sidecar_are_no_recovery() {
+    let mut log = Log::default();
+    log.repeat(&[0], 0..400, "GET /healthz 200 # ms");
+    for line in &mut log.0 {
+        line.container = 1;
+    }
+    log.raise(1.0, &[0], "ValueError: bad shape").expect(Status::Failed, "rank 0: ValueError");
+
+    for line in &mut log.0 {
+        line.container = 0;
+    }
+    log.expect(Status::Stopped, "recovered from rank 0");
+}
+
+#[test]
 fn only_a_retry_undoes_the_failure_of_a_task() {
     for [train, cleanup] in [["train", "cleanup"], ["", ""]] {
         let mut log = Log::default();

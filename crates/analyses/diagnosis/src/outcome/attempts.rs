@@ -175,7 +175,10 @@ fn reopenings(events: &[Event<'_>], has_new_containers: bool) -> Vec<usize> {
     let Some(first) = output.clone().next() else { return Vec::new() };
     let last_lines: BTreeMap<_, _> =
         output.clone().map(|event| (&event.line.origin.host, event.index)).collect();
-    let opening = events.iter().find(|event| event.is_routine());
+    // In reverse, the first line of each container is inserted last.
+    let routine = events.iter().rev().filter(|event| event.is_routine());
+    let mut openings = BTreeMap::new();
+    openings.extend(routine.map(|event| (event.line.container, event)));
     let last_crash =
         events.iter().rfind(|event| event.is_at_least(Severity::Fatal) && event.has_role(Role::Specific));
 
@@ -191,7 +194,11 @@ fn reopenings(events: &[Event<'_>], has_new_containers: bool) -> Vec<usize> {
     let mut crash: Option<&Event<'_>> = None;
     for event in output {
         let has_host = !event.line.origin.host.is_empty();
+        let opening = openings.get(&event.line.container).copied();
         let is_late = crash.is_some_and(|crash| event.since(crash) > MAX_SHUTDOWN_TIME);
+        // The lines of a sidecar do not show that the container has started again.
+        let is_appended =
+            is_appended && crash.is_some_and(|crash| crash.line.container == event.line.container);
         // The error of a rank that has not logged before may be a late one of the old job.
         let is_new_rank = event.worker.rank.is_some_and(|rank| ranks.insert(rank));
         let is_new_pod = has_host && event.index > busy_until && !(is_new_rank && event.fault().is_some());

@@ -30,6 +30,8 @@ pub struct Line {
     pub is_structured: bool,
     /// See [`Contents::writer`].
     pub writer: u64,
+    /// A hash of the name of its container, or 0.
+    pub container: u64,
 }
 
 /// The process that wrote a line, as the line and its labels state it.

@@ -361,6 +361,8 @@ fn to_line(entry: &LogEntry, template: &Line) -> Line {
         .with_entry(&entry.line, entry.labels.structured_metadata.as_ref());
     // Standard output is read separately, so its lines can land inside a traceback.
     line.writer ^= u64::from(label(&entry.labels, "stream") == Some("stderr"));
+    let container = skald_records::origin::Origin::for_entry(entry).get(Part::Container);
+    line.container = container.map_or(0, |name| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
     // This is not a part of the template, because a script with many commands would then get a query for each.
     if let Some(command) = entry.labels.stream.get(COMMAND_LABEL) {
         Arc::make_mut(&mut line.source).command = command.into();
