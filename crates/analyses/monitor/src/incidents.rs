@@ -74,7 +74,7 @@ pub(crate) struct Matching {
     pub(crate) incidents: Vec<Option<usize>>,
     /// The reverse of `verdicts`: all incidents that are about a verdict.
     pub(crate) about: BTreeMap<usize, Vec<usize>>,
-    /// The incidents that retried executions have turned out not to have, by the verdict on the latest retry.
+    /// The incidents that their executions no longer have, by the verdict on the latest retry, or on the job that has ended them.
     pub(crate) withdrawn: BTreeMap<usize, Vec<usize>>,
 }
 
@@ -117,10 +117,10 @@ impl Incidents {
         for (position, index) in matching.verdicts.iter().enumerate() {
             let Some(index) = *index else { continue };
             matching.about.entry(index).or_default().push(position);
-            if let Some(retry) = verdicts[index].latest_retry
+            if let Some(successor) = verdicts[index].latest_retry.or(verdicts[index].delegate)
                 && verdicts[index].problem.is_none_or(|problem| problem.kind != self.0[position].kind)
             {
-                matching.withdrawn.entry(retry).or_default().push(position);
+                matching.withdrawn.entry(successor).or_default().push(position);
             }
         }
         matching
@@ -231,6 +231,11 @@ impl Incidents {
         self.0.len() - 1
     }
 
+    /// Returns when the first incident has happened.
+    pub(crate) fn first_time(&self) -> Option<Timestamp> {
+        self.0.first().map(|recorded| recorded.last)
+    }
+
     /// Returns the names of the executions that have an open incident.
     pub(crate) fn open_executions(&self) -> BTreeSet<u64> {
         self.0
@@ -311,7 +316,10 @@ impl Recorded {
         };
         let nearest = namesakes.max_by_key(overlap)?;
         // The times of a launch grow as its reports arrive, and those of an inferred run shrink as its lines are deleted.
+        // An earlier copy of its final report moves its end back.
+        let own = &verdicts[nearest];
         let is_same = self.execution == ExecutionId::INFERRED
+            || (own.times.start..=own.observed).contains(&self.last)
             || overlap(&nearest) >= -(MAX_LINE_OFFSET.as_nanos() as i64);
         is_same.then_some(nearest)
     }

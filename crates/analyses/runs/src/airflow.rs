@@ -333,6 +333,7 @@ impl Dag {
             candidate,
             scope,
             is_superseded: false,
+            turn: None,
             dag: Some(self),
             parent: None,
         })

@@ -45,7 +45,7 @@ pub(crate) const SEEN_BYTES: usize = 24;
 pub struct RunKey {
     /// See [`Identity::by`].
     pub by: String,
-    /// See [`Identity::run`]. Each trial after the first adds its ID.
+    /// See [`Identity::run`]. One trial of a process has that of the process, usually the first, and each other adds its ID.
     pub run: String,
 }
 

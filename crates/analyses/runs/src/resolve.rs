@@ -37,10 +37,21 @@ pub(crate) struct Resolved {
     pub(crate) range: TimeRange,
     /// Whether its process has gone on to another trial.
     pub(crate) is_superseded: bool,
+    /// Set if it is one of the trials that its process runs in turn.
+    pub(crate) turn: Option<Turn>,
     /// What Airflow says of it. `candidate` and `scope` then have the lines of one task.
     pub(crate) dag: Option<Dag>,
     /// The DAG run of which it has turned out to be a task. It then is no run of its own.
     pub(crate) parent: Option<Locator>,
+}
+
+/// The part of a process that one trial takes.
+#[derive(Clone)]
+pub(crate) struct Turn {
+    /// The turns of a process cover all times.
+    pub(crate) times: TimeRange,
+    /// Its [`RunKey::run`], unless it has that of the process.
+    pub(crate) own_name: String,
 }
 
 /// Returns the run of `locator`, or those of its trials that have lines in `active`. Returns none if its lines are gone.
@@ -238,6 +249,7 @@ impl Resolved {
             candidate,
             range: all.range,
             is_superseded: false,
+            turn: None,
             dag: None,
             parent: None,
         };
@@ -270,6 +282,7 @@ impl Resolved {
             candidate: candidate.clone(),
             range: selection.range,
             is_superseded: false,
+            turn: None,
             dag: None,
             parent: None,
         }
@@ -306,11 +319,17 @@ impl Resolved {
             run.is_superseded = is_sequence && index + 1 < trials.len();
             run.locator =
                 Locator { first: run.locator.first, last: run.locator.last, ..self.locator.clone() };
+            let own_name = format!("{}/{}", self.locator.key.run, trial.value);
             // The first one was the whole run until the second began.
             if index == 0 {
                 run.locator.first = self.locator.first;
             } else {
-                run.locator.key.run += &format!("/{}", trial.value);
+                run.locator.key.run.clone_from(&own_name);
+            }
+            if is_sequence {
+                let start = if index == 0 { Timestamp::MIN } else { trial.extent.first };
+                let end = trials.get(index + 1).map_or(Timestamp::MAX, |next| next.extent.first);
+                run.turn = Some(Turn { times: TimeRange::new(start, end), own_name });
             }
             runs.push(run);
         }

@@ -103,6 +103,21 @@ impl Trials {
         Ok(Self { evaluator, count: runs.len(), runs: runs.into_iter(), parents })
     }
 
+    /// Returns `true` if they are trials that one process runs in turn.
+    pub fn take_turns(&self) -> bool {
+        self.runs.as_slice().iter().any(|run| run.turn.is_some())
+    }
+
+    /// Gives the key of the `process` to the trial whose turn it was at `time`, instead of to the first.
+    pub fn pass_key(&mut self, process: &RunKey, time: Timestamp) {
+        for run in self.runs.as_mut_slice() {
+            if let Some(turn) = &run.turn {
+                let name = if turn.times.contains(time) { &process.run } else { &turn.own_name };
+                run.locator.key.run.clone_from(name);
+            }
+        }
+    }
+
     /// Returns the next run, oldest first.
     pub fn next_trial(&mut self) -> Option<Trial<'_>> {
         Some(Trial { run: self.runs.next()?, evaluator: &self.evaluator })

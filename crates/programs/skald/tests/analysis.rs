@@ -1,6 +1,7 @@
 //! Tests of the analysis endpoints against the real binary.
 
 mod airflow;
+mod arrival_order;
 mod compare;
 mod cost;
 mod curves;

@@ -16,7 +16,7 @@ use super::Tenant;
 use crate::batch::{Batch, Draft, Need};
 use crate::lifecycle::Phase;
 use crate::news::Novelty;
-use crate::record::record_key;
+use crate::record::{Record, record_key};
 use crate::tracker::Tracker;
 use crate::writer::Entry;
 
@@ -72,18 +72,22 @@ impl Tenant {
             }
         }
 
+        // An incident may have been recorded for the whole process before the lines of an earlier trial arrived.
+        if trials.take_turns() {
+            let record = self.recalled_record(&analyzer, tracker, &tracker.locator).await?;
+            if let Some(time) = record.incidents.first_time() {
+                trials.pass_key(&tracker.locator.key, time);
+            }
+            tracker.records.insert(record_key(&tracker.locator.key), record);
+        }
+
         let has_peers = trials.count > 1;
         let mut rest = Rest::default();
         let mut since = tracker.locator.last;
         let mut examined = Vec::new();
         while let Some(trial) = trials.next_trial() {
             let key = record_key(&trial.locator().key);
-            let mut record = tracker.records.get(&key).cloned().unwrap_or_default();
-            if !record.is_recalled {
-                record.recall(
-                    self.stored_events(&analyzer, trial.locator(), tracker.novelty()).await?.into_iter(),
-                );
-            }
+            let record = self.recalled_record(&analyzer, tracker, trial.locator()).await?;
             let examination = Box::pin(trial.examine(&record.known())).await?;
             tracker.locator.extend(examination.locator.times());
             tracker.locator.ranks = examination.locator.ranks;
@@ -121,6 +125,20 @@ impl Tenant {
         }
         tracker.close_news();
         Ok(())
+    }
+
+    /// Returns the record of the run or trial of `locator`, as its stored events have it.
+    async fn recalled_record(
+        &self,
+        analyzer: &Analyzer,
+        tracker: &Tracker,
+        locator: &Locator,
+    ) -> Result<Record> {
+        let mut record = tracker.records.get(&record_key(&locator.key)).cloned().unwrap_or_default();
+        if !record.is_recalled {
+            record.recall(self.stored_events(analyzer, locator, tracker.novelty()).await?.into_iter());
+        }
+        Ok(record)
     }
 
     /// Returns the events of a run, oldest first.

@@ -10,8 +10,8 @@ use super::url;
 use crate::support::{Server, assert_contains, now, poll_for, poll_until, skald};
 use crate::webhook::Webhook;
 
-const FAST: &str = "--set=ruler.run_monitor_interval=100ms";
-const CRASH: [&str; 3] =
+pub(super) const FAST: &str = "--set=ruler.run_monitor_interval=100ms";
+pub(super) const CRASH: [&str; 3] =
     ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: canary"];
 
 impl Server {
@@ -27,7 +27,7 @@ impl Server {
     }
 
     #[track_caller]
-    fn wait_for_events(&self, job: &str, expected: &[&str]) {
+    pub(super) fn wait_for_events(&self, job: &str, expected: &[&str]) {
         poll_until(
             || self.events(job) == expected,
             || format!("job {job}: {:?}\n{}", self.events(job), self.log()),
@@ -35,7 +35,7 @@ impl Server {
     }
 
     /// Pushes 100 steps of `job`, a second apart, and then the `last` lines at `end`.
-    fn push_job(&self, job: &str, end: i64, last: &[&str]) {
+    pub(super) fn push_job(&self, job: &str, end: i64, last: &[&str]) {
         let labels = json!({ "job": "slurm", "job_id": job });
         let steps = (1..=100).map(|step| (end - (101 - step) * SECOND, format!("step={step} loss=0.5")));
         let last = (end..).zip(last.iter().map(ToString::to_string));
