@@ -38,6 +38,8 @@ pub(crate) enum Subject {
     AnyRestart,
     /// That the run has had an incident. It is only a mark, so that a schedule counts the run once.
     AnyIncident,
+    /// That a correction was withdrawn. It is only a mark, for a monitor that no longer remembers the incident.
+    AnyCorrection,
 }
 
 impl Event {
@@ -142,6 +144,7 @@ impl Subject {
             Self::Restart(number) => format!("restart {number}"),
             Self::AnyRestart => "any restart".to_owned(),
             Self::AnyIncident => "any incident".to_owned(),
+            Self::AnyCorrection => "any correction".to_owned(),
         };
         xxh3_64_with_seed(text.as_bytes(), run)
     }

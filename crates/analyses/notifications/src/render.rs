@@ -480,18 +480,22 @@ fn run_view(event: &RunEvent) -> String {
 
 /// Names the incident that a notification tells of, or those that it corrects. A digest stands for many.
 fn label_incidents(notification: &mut Notification, event: &RunEvent, news: RunNews) {
-    match event.incident {
-        _ if news.is_digest => {}
-        Some(incident) if news.message != Some(Message::Correction) => {
-            let follow_up = if news.message == Some(Message::FollowUp) { "true" } else { "" };
-            notification.set_labels(&[("incident", &incident.id.to_string()), ("follow_up", follow_up)]);
-        }
-        _ => {
-            let resolved =
-                Vec::from_iter(event.resolves.iter().take(MAX_NAMED_INCIDENTS).map(ToString::to_string));
-            notification.set_labels(&[("resolves", &resolved.join(","))]);
+    if news.is_digest {
+        return;
+    }
+    if let Some(incident) = event.incident
+        && news.message != Some(Message::Correction)
+    {
+        let follow_up = if news.message == Some(Message::FollowUp) { "true" } else { "" };
+        notification.set_labels(&[("incident", &incident.id.to_string()), ("follow_up", follow_up)]);
+        // A correction has a message of its own.
+        if event.corrects.is_some() {
+            return;
         }
     }
+
+    let resolved = Vec::from_iter(event.resolves.iter().take(MAX_NAMED_INCIDENTS).map(ToString::to_string));
+    notification.set_labels(&[("resolves", &resolved.join(","))]);
 }
 
 fn describe_command(run: &Run) -> String {

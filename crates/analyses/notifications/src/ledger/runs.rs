@@ -135,7 +135,7 @@ impl Ledger {
         match self.telling(event, event.state()) {
             Some(Telling::Owed) => return Ok(Message::State),
             Some(Telling::Alone | Telling::Counted) => return Err(Silence::AlreadyTold),
-            None if closes_schedule => return Ok(Message::State),
+            None if closes_schedule || self.replaces_correction(event) => return Ok(Message::State),
             None => {}
         }
         self.check_news(event, *time)?;
@@ -208,6 +208,13 @@ impl Ledger {
                 (None, None) => self.legacy_runs.get(&event.run).is_some_and(|legacy| legacy.is_open()),
             }
         })
+    }
+
+    /// Returns `true` if `event` is a success that was written again in place of an erased correction.
+    fn replaces_correction(&self, event: &Event) -> bool {
+        event.stored.is_history
+            && event.stored.run.status == Status::Succeeded
+            && self.telling(event, Subject::AnyCorrection).is_some()
     }
 
     fn telling(&self, event: &Event, subject: Subject) -> Option<Telling> {
@@ -284,6 +291,7 @@ impl Ledger {
 
     fn add_correction(&mut self, event: &Event) {
         let time = event.stored.time;
+        self.runs.subjects.remove(&Subject::AnyCorrection.key(event.run));
         for id in event.resolved() {
             // It must not be forgotten before its incident.
             let incident = self.runs.subjects.get(&Subject::Incident(id).key(event.run)).copied();
@@ -407,8 +415,11 @@ impl Ledger {
         let mut last_line = news.last_line;
         if news.message.is_some() {
             let key = if news.is_digest { reference.line } else { news.identity };
-            self.runs.subjects.entry(key).or_insert(Told { time: reference.last, how: Telling::Owed }).how =
-                Telling::Owed;
+            let owed = Told { time: reference.last, how: Telling::Owed };
+            self.runs.subjects.entry(key).or_insert(owed).how = Telling::Owed;
+            if news.message == Some(Message::Correction) {
+                self.runs.subjects.insert(Subject::AnyCorrection.key(reference.kind), owed);
+            }
             self.runs.owed_counts.extend(news.is_digest.then_some((key, reference.count)));
         } else if let Some(legacy) = self.legacy_runs.get_mut(&reference.kind) {
             legacy.is_owed = true;

@@ -266,6 +266,19 @@ fn a_withdrawn_message_is_owed_with_its_id_even_by_an_event_of_history() {
 }
 
 #[test]
+fn a_success_stands_for_a_withdrawn_correction_that_is_not_written_again() {
+    let mut ledger = Ledger::new(START, START);
+    ledger.add_event(&failure(0, 1, "a"), START).unwrap();
+    let told = ledger.add_event(&correction(0, 2, &[1]), START).unwrap();
+    ledger.withdraw(&told[0], START);
+
+    let success = |run| history(event(run, 3, EventKind::Ended, Status::Succeeded));
+    assert_eq!(ledger.add_event(&success(1), START), Err(Silence::NoMatch));
+    assert_eq!(ledger.add_event(&success(0), START).unwrap().len(), 1);
+    assert_eq!(ledger.add_event(&success(0), START), Err(Silence::AlreadyTold));
+}
+
+#[test]
 fn a_withdrawn_digest_keeps_its_count() {
     let mut ledger = Ledger::new(START, START);
     for minute in 1..=6 {

@@ -140,9 +140,9 @@ impl Inbox<'_> {
                 self.deliveries.iter().filter(|delivery| delivery.news() == News::Correction);
             // The message of the incident that takes its place is its correction.
             let event = record.correction.filter(|event| event.corrects.is_some());
-            // A correction that is erased before it is read is not written again once the retry has failed too.
+            // A correction that is not stored, or erased before it is read, is not written again once the retry has failed too.
             let is_obsolete = |event: &&Event| {
-                self.chronicle.conditions.deleted_at.is_some()
+                (event.is_unacknowledged || self.chronicle.conditions.deleted_at.is_some())
                     && records.iter().any(|other| other.opened_at() > event.written_at)
             };
             let event = event.filter(|event| !is_obsolete(event));
