@@ -66,10 +66,7 @@ pub fn compression_for_level(level: u8) -> Compression {
 
 /// Returns the options of a block that replaces `block` alone.
 pub(crate) fn replacement_options(block: &BlockEntry) -> BlockOptions {
-    // Any compacted block gets strong compression: even below the final level, it is kept until it expires if
-    // its slice has no other sorted run to merge with.
-    let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
-    BlockOptions { compression, ..BlockOptions::default() }
+    BlockOptions { compression: compression_for_level(block.origin.level), ..BlockOptions::default() }
 }
 
 /// Options for a rewrite.

@@ -5,7 +5,7 @@
 //! within a day:
 //!
 //! * **gather** merges flushed blocks to level 1, once there are enough of them or their slice closes.
-//! * **close** merges the level 1 blocks of a slice to level 2, once the slice has ended and has been idle
+//! * **close** merges all blocks of a slice to level 2, once the slice has ended and has been idle
 //!   for `close_after`. The level 2 blocks of a slice do not overlap by stream and time.
 //! * **late** merges level 1 blocks that arrive after that into the final blocks, once they are as large as
 //!   those or have been idle for `late_after`. Until then they are merged with each other, size-tiered.
@@ -220,17 +220,17 @@ impl<'a> DayPlanner<'a> {
         let flushed_by_slice = self.count_by_slice(&self.flushed);
 
         for job in &mut jobs {
-            // If the job writes the only sorted run of a closing slice, no later merge will recompress it.
-            let counts = self.count_by_slice(job.inputs());
+            // A job that has all entries of its slices closes them, which saves a rewrite.
             let is_whole = |(slice, count): (&i64, &usize)| {
                 self.is_closing(*slice)
                     && flushed_by_slice[slice] == *count
                     && !self.slices.contains_key(slice)
             };
-            if counts.iter().any(is_whole) {
-                job.compression = Compression::Strong;
+            if self.count_by_slice(job.inputs()).iter().all(is_whole) {
+                let sorted_runs = std::mem::take(&mut job.sorted_runs);
+                let is_lasting = !self.may_be_coalesced(&sorted_runs);
+                *job = Job { is_lasting, ..self.job(Reason::Close, sorted_runs, FINAL_LEVEL) };
             }
-            job.is_lasting = counts.iter().all(is_whole) && !self.may_be_coalesced(&job.sorted_runs);
         }
 
         jobs.extend(self.batch_into_jobs(others, self.settings.min_blocks));
@@ -304,7 +304,8 @@ impl<'a> DayPlanner<'a> {
 
         let may_finalize = self.may_finalize(slice);
         if finals.is_empty() {
-            if !may_finalize {
+            // While entries still arrive, it takes a second sorted run for a merge to pay.
+            if !may_finalize || (gathered.len() == 1 && !self.is_closing(slice)) {
                 return None;
             }
         } else if !may_finalize || !self.is_late_merge_due(&gathered, &finals) {
@@ -323,7 +324,7 @@ impl<'a> DayPlanner<'a> {
         let is_being_backfilled =
             self.active_slices.contains(&slice) && self.seconds_since_end(slice) > DAY / SECOND;
         let is_lasting = !is_being_backfilled && !self.may_be_coalesced(&sorted_runs);
-        (sorted_runs.len() > 1).then(|| Job { is_lasting, ..self.job(reason, sorted_runs, FINAL_LEVEL) })
+        Some(Job { is_lasting, ..self.job(reason, sorted_runs, FINAL_LEVEL) })
     }
 
     /// Returns whether the slice of `sorted_runs` is so small that it may join its neighbors when the day closes.

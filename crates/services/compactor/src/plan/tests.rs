@@ -395,6 +395,21 @@ fn compresses_strongly_only_in_the_last_merge() {
 }
 
 #[test]
+fn closes_a_slice_that_was_gathered_in_one_merge() {
+    for flushes in 1..=17 {
+        let mut table = SimulatedTable::new(settings());
+        for now in (1..=flushes).map(|flush| 300 * flush) {
+            table.flush(now, &[(now - 1, 1 << 20)], false);
+            table.compact(now);
+        }
+        table.compact(5 * HOUR);
+        assert_eq!(Vec::from_iter(table.blocks.iter().map(|block| block.origin.level)), [FINAL_LEVEL]);
+        assert_eq!(table.lasting, table.paths());
+        assert_eq!(table.max_rewrites(), if flushes < 8 { 1 } else { 2 });
+    }
+}
+
+#[test]
 fn skips_final_blocks() {
     let mut table = SimulatedTable::new(settings());
     table.flush(600, &[(0, 1000)], false);
@@ -429,7 +444,7 @@ proptest! {
         }
     }
 
-    /// For any arrival pattern, compaction converges to few blocks within the write amplification bound.
+    /// For any arrival pattern, compaction converges to few blocks, all final, within the write amplification bound.
     #[test]
     fn bounds_write_amplification(
         flushes in proptest::collection::vec(
@@ -453,6 +468,7 @@ proptest! {
         let end = now.max(24 * HOUR) + 30 * HOUR;
         table.compact(end);
         prop_assert!(table.blocks.len() <= 6, "{} blocks", table.blocks.len());
+        prop_assert!(table.blocks.iter().all(|block| block.origin.level == FINAL_LEVEL));
         // Coalescing small slices costs one more rewrite.
         let max_amplification = if min_slice_bytes == 0 { 4.0 } else { 5.0 };
         prop_assert!(is_low_memory || table.amplification() < max_amplification, "{}", table.amplification());
