@@ -11,14 +11,23 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skald_model::Batch;
 use skald_model::batch::{BatchSize, DecodeError, Encoded};
 use skald_model::varint::{get_varint, put_varint};
 use skald_runtime::pool::MAX_INLINE_BYTES;
+use zstd::zstd_safe::{CCtx, CParameter};
 
 const VERSION: u8 = 3;
 /// Higher levels save a few percent of the bytes for several times the CPU.
-const ZSTD_LEVEL: i32 = 1;
+const NETWORK_LEVEL: i32 = 1;
+/// For a batch that no replica gets. It takes two thirds of the CPU, and its result is half as large again.
+const UNREPLICATED_LEVEL: i32 = -3;
+/// Each idle context holds up to 1.5 MB.
+const MAX_IDLE_CONTEXTS: usize = 4;
+
+/// Setting up a context takes a third as long as compressing a push of 100 KB.
+static IDLE_CONTEXTS: Mutex<Vec<CCtx<'static>>> = Mutex::new(Vec::new());
 
 /// A compressed [`Batch`]. Clones share their buffers.
 ///
@@ -44,6 +53,16 @@ pub struct CompressedBatch {
 impl CompressedBatch {
     /// Compresses `encoded`.
     pub fn new(encoded: &Encoded<'_>) -> Self {
+        Self::with_level(encoded, NETWORK_LEVEL)
+    }
+
+    /// Compresses all streams lightly, for the only ingester, and keeps the batch in case that runs in this process.
+    pub fn unreplicated(batch: Arc<Batch>) -> Self {
+        let compressed = Self::with_level(&batch.encode(|_| true), UNREPLICATED_LEVEL);
+        Self { original: Some(batch), ..compressed }
+    }
+
+    fn with_level(encoded: &Encoded<'_>, level: i32) -> Self {
         let size = encoded.size;
         let mut bytes = vec![VERSION];
         for number in [size.bytes, size.entries, size.streams] {
@@ -51,7 +70,7 @@ impl CompressedBatch {
         }
 
         let frame_start = bytes.len();
-        let bytes = append_frame(bytes, encoded).expect("compressing into memory cannot fail");
+        let bytes = append_frame(bytes, encoded, level).expect("compressing into memory cannot fail");
         Self { bytes: bytes.into(), frame_start, size, original: None }
     }
 
@@ -121,8 +140,11 @@ impl From<Arc<Batch>> for CompressedBatch {
     }
 }
 
-fn append_frame(output: Vec<u8>, encoded: &Encoded<'_>) -> std::io::Result<Vec<u8>> {
-    let mut encoder = zstd::Encoder::new(output, ZSTD_LEVEL)?;
+fn append_frame(output: Vec<u8>, encoded: &Encoded<'_>, level: i32) -> std::io::Result<Vec<u8>> {
+    let idle = IDLE_CONTEXTS.lock().pop();
+    let mut context = idle.unwrap_or_default();
+    let mut encoder = zstd::Encoder::with_context(output, &mut context);
+    encoder.set_parameter(CParameter::CompressionLevel(level))?;
     // The encoder sizes its tables and buffers by this, which matters for small pushes.
     encoder.set_pledged_src_size(Some(encoded.size.bytes as u64))?;
     encoder.write_all(&encoded.header)?;
@@ -134,5 +156,10 @@ fn append_frame(output: Vec<u8>, encoded: &Encoded<'_>) -> std::io::Result<Vec<u
 
     let mut output = encoder.finish()?;
     output.shrink_to_fit();
+
+    let mut idle = IDLE_CONTEXTS.lock();
+    if idle.len() < MAX_IDLE_CONTEXTS {
+        idle.push(context);
+    }
     Ok(output)
 }

@@ -93,7 +93,7 @@ impl Replicator {
             let push = IngesterPush {
                 tenant: tenant.clone(),
                 stamp,
-                batch: compress(&self.pool, tenant, batch, None).await?,
+                batch: compress(&self.pool, tenant, batch, CompressedBatch::unreplicated).await?,
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
                 assumed_zone: view.quorums().zone(&only.name).to_owned(),
@@ -315,8 +315,14 @@ impl ReplicationTask {
             return Ok(compressed.clone());
         }
 
-        let stream_mask = if is_whole { None } else { Some(stream_mask) };
-        let compressed = compress(&self.pool, &self.tenant, self.batch.clone(), stream_mask).await?;
+        let select = move |batch: Arc<Batch>| {
+            if is_whole {
+                batch.into()
+            } else {
+                CompressedBatch::new(&batch.encode(|index| stream_mask[index]))
+            }
+        };
+        let compressed = compress(&self.pool, &self.tenant, self.batch.clone(), select).await?;
         self.memory_bytes += compressed.bytes().len();
         if is_whole {
             self.compressed = Some(compressed.clone());
@@ -325,20 +331,16 @@ impl ReplicationTask {
     }
 }
 
-/// Compresses the streams selected by `stream_mask`, or all streams.
+/// Calls `work`, on a thread of `pool` unless the batch is small.
 async fn compress(
     pool: &WorkPool,
     tenant: &TenantId,
     batch: Arc<Batch>,
-    stream_mask: Option<Vec<bool>>,
+    work: impl FnOnce(Arc<Batch>) -> CompressedBatch + Send + 'static,
 ) -> Result<CompressedBatch> {
     // Compressing takes several times as long as the scans for which that limit is meant.
     let is_small = batch.entries.memory_bytes() <= MAX_INLINE_BYTES / 4;
-    let work = move |_: &_| match stream_mask {
-        Some(mask) => Ok(CompressedBatch::new(&batch.encode(|index| mask[index]))),
-        None => Ok(batch.into()),
-    };
-    pool.run_inline_if(is_small, tenant, work).await
+    pool.run_inline_if(is_small, tenant, move |_| Ok(work(batch))).await
 }
 
 #[cfg(test)]
