@@ -33,8 +33,10 @@ pub(super) trait LabelSink {
     /// Sees each JSON value and its key before the value is parsed. `text` is empty for an object.
     fn inspect_json_value(&mut self, _key: Option<NameId>, _kind: Kind, _text: &[u8]) {}
 
-    /// Sees each logfmt key that is skipped because it has no value.
-    fn inspect_empty_key(&mut self, _raw: &[u8]) {}
+    /// Sees a logfmt key that is skipped because it has no value. Returns `true` to also see the others before the next value.
+    fn inspect_empty_key(&mut self, _raw: &[u8]) -> bool {
+        false
+    }
 
     /// Returns the label to store the key `name` in, or `None` if it is not required or already extracted.
     fn target_label(&mut self, name: NameId) -> Option<NameId>;

@@ -159,6 +159,7 @@ impl FieldReader for ParserFieldReader {
 fn has_logfmt_pair(line: &[u8]) -> bool {
     let mut scanner = Scanner::new(line);
     while !scanner.is_done() {
+        scanner.skip_bare_keys();
         if scanner.next_pair().is_some_and(|(_, value)| !value.is_empty()) {
             return true;
         }
@@ -269,10 +270,12 @@ impl LabelSink for FieldSink<'_> {
     }
 
     #[inline]
-    fn inspect_empty_key(&mut self, raw: &[u8]) {
-        if self.table.last_line_with_value == self.table.line {
+    fn inspect_empty_key(&mut self, raw: &[u8]) -> bool {
+        let may_overwrite = self.table.last_line_with_value == self.table.line;
+        if may_overwrite {
             self.table.overwriting.insert(raw);
         }
+        may_overwrite && self.table.overwriting.is_complete()
     }
 
     #[inline]

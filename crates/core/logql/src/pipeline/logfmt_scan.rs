@@ -113,6 +113,16 @@ impl<'l> Scanner<'l> {
         Some((key, value))
     }
 
+    /// Skips the words before the next one that may have a value, and their syntax errors. Most of a free text is such words.
+    #[inline]
+    pub(crate) fn skip_bare_keys(&mut self) {
+        let rest = &self.line[self.pos.min(self.line.len())..];
+        self.pos += match memchr::memchr2(b'=', b'"', rest) {
+            Some(found) => rest[..found].iter().rposition(|byte| *byte <= b' ').unwrap_or(0),
+            None => rest.len(),
+        };
+    }
+
     #[inline]
     fn scan_unquoted(&mut self) -> Option<Value<'l>> {
         let text = self.scan_token();
@@ -188,6 +198,24 @@ mod tests {
             }
         }
         (out, error)
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn skipping_bare_keys_loses_no_value(line in r#"[ab=" \\\t\u{fffd}]{0,24}"#) {
+            let values = |skips: bool| {
+                let mut scanner = Scanner::new(line.as_bytes());
+                let mut pairs = Vec::new();
+                while !scanner.is_done() {
+                    if skips {
+                        scanner.skip_bare_keys();
+                    }
+                    pairs.extend(scanner.next_pair().filter(|(_, value)| !value.is_empty()));
+                }
+                pairs
+            };
+            proptest::prop_assert_eq!(values(true), values(false));
+        }
     }
 
     #[test]

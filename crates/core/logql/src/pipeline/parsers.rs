@@ -404,7 +404,9 @@ pub(super) fn parse_logfmt(
             continue;
         };
         if !flags.keep_empty && value.is_empty() {
-            sink.inspect_empty_key(raw);
+            if !sink.inspect_empty_key(raw) && !flags.strict {
+                scanner.skip_bare_keys();
+            }
             continue;
         }
 
