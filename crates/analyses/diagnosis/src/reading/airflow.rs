@@ -11,6 +11,7 @@
 //! assert_eq!((statement.report.id.as_str(), statement.report.state), ("nightly/manual__1", State::Failed));
 //! ```
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use skald_formats::state_report::{State, StateReport};
@@ -46,7 +47,8 @@ pub const IMPORT_ERRORS: &str = r"Failed to import: |\.(?:py|zip)  .* [1-9]\d* +
 /// Matches those that may say why a try has failed, but name only its pod or its UUID. See [`add_detail`].
 pub const DETAILS: &str = r#"with pod name |exit_code|fatal reason|reason=OOMKilled|reason=Evicted|be running anymore|"state":"waiting".*"message""#;
 
-static SEARCHED: [Pattern; 2] = [Pattern::new(RUN_LINES), Pattern::new(IMPORT_ERRORS)];
+static SEARCHED: LazyLock<Pattern> =
+    LazyLock::new(|| Pattern::new(format!("{RUN_LINES}|{IMPORT_ERRORS}").leak()));
 /// The loggers with which Airflow repeats what a task or its pod has printed.
 static RELAYED: Pattern = Pattern::new(r#"[\["]task\.std(?:out|err)|\{(?:subprocess|pod_manager)\.py"#);
 /// Only a header may precede a statement. A line that quotes one, such as a request with it as its user agent, says nothing.
@@ -88,7 +90,7 @@ pub struct Statement {
 
 /// Returns `true` if `text` may have a line that makes a DAG run or an import error known. It is much faster than [`statements`].
 pub fn may_announce(text: &[u8]) -> bool {
-    SEARCHED.iter().any(|pattern| pattern.is_match_in_bytes(text))
+    SEARCHED.is_match_in_bytes(text)
 }
 
 /// Returns the statements in a stored `line`, in any of Airflow's formats. It has several only if an agent has joined lines.
