@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use skald_logql::metric::{MetricQuery, RangeLeaf, Steps};
-use skald_model::{Direction, EntryHash, LabelsRef, QueryBounds, QueryStats, Result, Timestamp};
+use skald_logql::metric::{MetricQuery, RangeLeaf, RangeObserver, Steps};
+use skald_model::{Direction, EntryHash, Labels, LabelsRef, QueryBounds, QueryStats, Result, Timestamp};
 use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
@@ -25,6 +25,7 @@ use crate::memtable::{Memtable, Row};
 
 /// Headroom reserved each time a partial aggregate outgrows its memory reservation.
 const RESERVATION_STEP_BYTES: usize = 64 << 10;
+const MAX_RUN_ENTRIES: usize = 1024;
 
 /// The inputs shared by all range aggregations of a query.
 #[derive(Clone, Copy)]
@@ -33,6 +34,13 @@ struct MetricScan<'a> {
     steps: Steps,
     memory_source: &'a MemorySource,
     budget: &'a ScanBudget<'a>,
+}
+
+/// Consecutive entries of one stream with equal metadata. They belong to one series if the query reads no line.
+struct Run<'a> {
+    metadata: LabelsRef<'a>,
+    /// The timestamp of each, and what it adds.
+    values: Vec<(Timestamp, u64)>,
 }
 
 /// Runs a metric task over `memtables`, which must be ordered oldest first. The memory of the partial
@@ -95,9 +103,19 @@ fn aggregate(
     let mut observer = leaf.observer(steps)?;
     observer.set_bounds(bounds, budget.cancellation);
     let mut reserved = 0;
+    let mut grow = |observer: &RangeObserver| {
+        if observer.memory_bytes() <= reserved {
+            return Ok(());
+        }
+        reserved = observer.memory_bytes() + RESERVATION_STEP_BYTES;
+        reserve(reserved)
+    };
     let mut prefilter = BodyPrefilter::new(memtables, &leaf.predicate, &sources);
 
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
+    let adds_up = leaf.is_line_independent();
+    let needs_line_length = leaf.needs_line_length();
+    let mut run = Run { metadata: LabelsRef::EMPTY, values: Vec::new() };
     // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
     // The sources of one stream are adjacent and have the same `ordinal`.
     for stream_sources in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
@@ -126,17 +144,41 @@ fn aggregate(
             }
 
             stats.post_filter_lines += 1;
-            observer.observe(row.timestamp, line, &source.stream.labels, metadata)?;
-            if observer.memory_bytes() > reserved {
-                reserved = observer.memory_bytes() + RESERVATION_STEP_BYTES;
-                reserve(reserved)?;
+            if !adds_up {
+                observer.observe(row.timestamp, line, &source.stream.labels, metadata)?;
+                grow(&observer)?;
+                continue;
             }
+            if !run.continues_with(metadata) {
+                run.observe(&mut observer, &source.stream.labels)?;
+                run.metadata = metadata;
+                grow(&observer)?;
+            }
+            run.values.push((row.timestamp, if needs_line_length { line.len() as u64 } else { 1 }));
         }
+        run.observe(&mut observer, &stream_sources[0].stream.labels)?;
+        grow(&observer)?;
     }
 
     // The partial aggregate and its encoding are in memory at the same time.
     reserve(2 * observer.memory_bytes())?;
     Ok(observer.finish().encode())
+}
+
+impl Run<'_> {
+    #[inline]
+    fn continues_with(&self, metadata: LabelsRef<'_>) -> bool {
+        let own = self.metadata.packed();
+        self.values.len() < MAX_RUN_ENTRIES
+            && (std::ptr::eq(own, metadata.packed()) || own == metadata.packed())
+    }
+
+    fn observe(&mut self, observer: &mut RangeObserver, stream: &Labels) -> Result<()> {
+        if self.values.is_empty() {
+            return Ok(());
+        }
+        observer.observe_sums(stream, self.metadata, self.values.drain(..))
+    }
 }
 
 /// Returns `true` if an older memtable has the same entry, or if the query frontend excluded it.
