@@ -1,11 +1,11 @@
 """Skald's end-to-end benchmarks. They need Linux, Python 3.11, the packages in requirements.txt, and an idle machine."""
 import argparse, os, pathlib
 
-import cluster, collector, compare, days, diagnosis, everyday, first_start, growth, quiet, report, runs, soak
+import cluster, collector, compare, days, diagnosis, everyday, first_start, growth, quiet, report, runs, soak, writes
 
 COMMANDS = {"workloads": compare, "everyday": everyday, "report": report, "growth": growth, "soak": soak, "days": days,
             "quiet": quiet, "cluster": cluster, "collector": collector, "runs": runs, "first-start": first_start,
-            "diagnosis": diagnosis}
+            "diagnosis": diagnosis, "writes": writes}
 RELEASE = pathlib.Path(__file__).resolve().parents[2] / "target/release"
 
 parser = argparse.ArgumentParser(prog="python3 xtask/bench", description=__doc__)
