@@ -125,7 +125,7 @@ fn serves_series_for_closed_day_from_day_index() {
 #[test]
 fn merges_late_entries_into_coalesced_slices() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FAST_CONFIG.replace("min_blocks: 2", "min_blocks: 2, close_after: 0s");
+    let config = FAST_CONFIG.replace("min_blocks: 2", "min_blocks: 2, close_after: 0s, late_after: 0s");
     let limits = "limits_config: {reject_old_samples: false}";
     let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
 
