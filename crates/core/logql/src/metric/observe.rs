@@ -270,18 +270,16 @@ impl RangeObserver {
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Result<Sample, Error> {
+        let is_cacheable = self.leaf.has_series_per_labels();
+        if is_cacheable && let Some(previous) = self.stream_cache.previous(stream, metadata) {
+            return Ok(self.for_line(previous, line));
+        }
+
         // Metadata that the query does not read would only slow down the pipeline and defeat the cache.
         let mut buffer = std::mem::take(&mut self.metadata);
         let projected = project(metadata, &self.leaf.pipeline_labels, &mut buffer);
-        let is_cacheable = self.leaf.has_series_per_labels();
-        let cached = if is_cacheable { self.stream_cache.get(stream, projected) } else { None };
-
-        let sample = match cached {
-            // Only the series carries over from the cached entry, because the value may depend on the line's length.
-            Some(Sample::Value { series, .. }) => {
-                Sample::Value { series, value: self.line_value(line.len()) }
-            }
-            Some(cached) => cached,
+        let sample = match self.stream_cache.get(projected) {
+            Some(cached) => self.for_line(cached, line),
             None => {
                 let sample = self.run_pipeline(timestamp, line, stream, projected)?;
                 if is_cacheable {
@@ -291,6 +289,9 @@ impl RangeObserver {
             }
         };
         self.metadata = buffer;
+        if is_cacheable {
+            self.stream_cache.set_previous(metadata, sample);
+        }
 
         if matches!(sample, Sample::Failed) && self.partial.error.is_none() {
             // The error message lists all labels of the entry, but the run above saw only the projected
@@ -302,6 +303,15 @@ impl RangeObserver {
             self.record_error();
         }
         Ok(sample)
+    }
+
+    /// Only the series carries over from a `cached` sample, because the value may depend on the length of the `line`.
+    #[inline]
+    fn for_line(&self, cached: Sample, line: &[u8]) -> Sample {
+        match cached {
+            Sample::Value { series, .. } => Sample::Value { series, value: self.line_value(line.len()) },
+            Sample::Dropped | Sample::Failed => cached,
+        }
     }
 
     #[inline]
@@ -480,14 +490,18 @@ fn project<'a>(
 struct StreamSeriesCache {
     stream: Option<Labels>,
     by_metadata: Vec<(Box<[u8]>, Sample)>,
+    /// The sample of the previous entry, and all of its metadata. Most entries repeat that, which spares its projection.
+    previous: Option<Sample>,
+    previous_metadata: Vec<u8>,
 }
 
 impl StreamSeriesCache {
     /// Maximum number of cached metadata sets.
     const CAPACITY: usize = 16;
 
-    /// Returns the cached series for `metadata`. Clears the cache if the stream has changed.
-    fn get(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Option<Sample> {
+    /// Returns the sample of the previous entry if that had the same `stream` and `metadata`. Another stream clears the cache.
+    #[inline]
+    fn previous(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Option<Sample> {
         let is_same_stream = self
             .stream
             .as_ref()
@@ -495,8 +509,18 @@ impl StreamSeriesCache {
         if !is_same_stream {
             self.stream = Some(stream.clone());
             self.by_metadata.clear();
-            return None;
+            self.previous = None;
         }
+        if self.previous_metadata == metadata.packed() { self.previous } else { None }
+    }
+
+    fn set_previous(&mut self, metadata: LabelsRef<'_>, sample: Sample) {
+        self.previous = Some(sample);
+        metadata.packed().clone_into(&mut self.previous_metadata);
+    }
+
+    /// Returns the cached series for the projected `metadata`.
+    fn get(&self, metadata: LabelsRef<'_>) -> Option<Sample> {
         self.by_metadata.iter().find(|(packed, _)| **packed == *metadata.packed()).map(|(_, sample)| *sample)
     }
 
