@@ -402,6 +402,7 @@ mod tests {
                 tenant: TenantId::new("t").unwrap(),
                 ranges: Vec::new(),
                 streams: Vec::new(),
+                alarms: Vec::new(),
                 event_ranges: Vec::new(),
                 history_ranges: Vec::new(),
             };
@@ -466,6 +467,7 @@ mod tests {
             tenant: TenantId::new("t").unwrap(),
             ranges: vec![TimeRange::new(0, 10)],
             streams: vec![stream(1, true), stream(3, false), stream(3, true), stream(5, true)],
+            alarms: Vec::new(),
             event_ranges: Vec::new(),
             history_ranges: vec![TimeRange::new(0, 10)],
         };

@@ -95,14 +95,15 @@ struct Watch {
 impl Inbox {
     /// Adds entries that were `received` at that time or later. Streams whose serial number is below `first_serial` have been added before.
     pub(crate) fn add(&mut self, arrivals: &Arrivals, first_serial: u64, received: Timestamp) {
-        let mut unknown = &arrivals.ranges[..];
-        if !arrivals.streams.is_empty() && self.streams.len() <= MAX_INBOX_STREAMS {
+        let has_room = self.streams.len() <= MAX_INBOX_STREAMS;
+        if has_room {
             let novelty =
                 |stream: &StreamArrival| Novelty::new(stream.is_history, stream.times.end, received);
-            let new = arrivals.streams.iter().filter(|stream| stream.serial >= first_serial);
+            let named = arrivals.streams.iter().chain(&arrivals.alarms);
+            let new = named.filter(|stream| stream.serial >= first_serial);
             self.streams.extend(new.map(|stream| (stream.clone(), novelty(stream))));
-            unknown = &[];
         }
+        let unknown = if has_room && !arrivals.streams.is_empty() { &[][..] } else { &arrivals.ranges };
 
         if self.arrivals.len() > MAX_INBOX_STREAMS {
             self.has_gap = true;

@@ -145,6 +145,8 @@ pub struct Arrivals {
     pub ranges: Vec<TimeRange>,
     /// The streams of the entries. Empty if there are too many.
     pub streams: Vec<StreamArrival>,
+    /// If there are too many, those [with an alarm](StreamArrival::has_alarm), as far as there is room.
+    pub alarms: Vec<StreamArrival>,
     /// Like `ranges`, for its [events](skald_model::events).
     pub event_ranges: Vec<TimeRange>,
     /// Like `ranges`, for the entries that are stated to be [old logs](skald_model::Push::is_history). `ranges` omits those.

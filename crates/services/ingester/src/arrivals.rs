@@ -26,6 +26,8 @@ const YEAR: i64 = 365 * DAY;
 /// The memory for the notes of all streams, and the size of those in one report. A tenant beyond them is reported without its streams.
 const MAX_NOTE_BYTES: usize = 32 << 20;
 const MAX_REPORT_BYTES: usize = 3 << 20;
+/// Such a tenant is still reported with this many streams that have an alarm, so that a crash need not wait for a search.
+const MAX_ALARMS: usize = 1000;
 
 /// Times of arrival are monotonic, so that a step of the clock hides nothing.
 pub(crate) struct ArrivalLog {
@@ -166,25 +168,19 @@ impl ArrivalLog {
             let notes = tenant.notes.values().filter(|note| is_new(note.line));
             let bytes: usize = notes.clone().map(Note::bytes).sum();
             let mut streams = Vec::new();
+            let mut alarms = Vec::new();
             if bytes <= spare_bytes && !tenant.overflowed.is_some_and(is_new) {
                 spare_bytes -= bytes;
-                streams.extend(notes.map(|note| StreamArrival {
-                    labels: note.labels.clone(),
-                    substream: note.substream.as_ref().unwrap_or(&note.labels).clone(),
-                    times: TimeRange::new(
-                        note.times.start.max(oldest).min(note.times.end - 1),
-                        note.times.end,
-                    ),
-                    has_step: note.step.is_some_and(is_new),
-                    ends_with_step: note.ends_with_step,
-                    has_alarm: note.alarm.is_some_and(is_new),
-                    is_history: !note.live.is_some_and(is_new),
-                    lateness: note.lateness,
-                    late_at: note.late_at,
-                    serial: note.serial,
-                }));
+                streams.extend(notes.map(|note| note.to_arrival(oldest, is_new)));
+            } else {
+                for note in notes.filter(|note| note.alarm.is_some_and(is_new)).take(MAX_ALARMS) {
+                    let Some(rest) = spare_bytes.checked_sub(note.bytes()) else { break };
+                    spare_bytes = rest;
+                    alarms.push(note.to_arrival(oldest, is_new));
+                }
             }
-            tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges, history_ranges });
+            let tenant = id.clone();
+            tenants.push(Arrivals { tenant, ranges, streams, alarms, event_ranges, history_ranges });
         }
         ArrivalReport {
             tenants,
@@ -236,6 +232,22 @@ impl Note {
             late_at: if lateness > ON_TIME { received } else { 0 },
             serial: 0,
         })
+    }
+
+    /// Returns what has happened at the instants that are new. None of those entries is older than `oldest`.
+    fn to_arrival(&self, oldest: Timestamp, is_new: impl Fn(Instant) -> bool) -> StreamArrival {
+        StreamArrival {
+            labels: self.labels.clone(),
+            substream: self.substream.as_ref().unwrap_or(&self.labels).clone(),
+            times: TimeRange::new(self.times.start.max(oldest).min(self.times.end - 1), self.times.end),
+            has_step: self.step.is_some_and(&is_new),
+            ends_with_step: self.ends_with_step,
+            has_alarm: self.alarm.is_some_and(&is_new),
+            is_history: !self.live.is_some_and(&is_new),
+            lateness: self.lateness,
+            late_at: self.late_at,
+            serial: self.serial,
+        }
     }
 
     fn merge(&mut self, later: &Self) {
@@ -410,6 +422,25 @@ mod tests {
         assert!(log.report(Duration::from_mins(2)).has_gap);
         tokio::time::advance(Duration::from_mins(1)).await;
         assert!(log.report(Duration::from_secs(10)).tenants.is_empty());
+    }
+
+    #[test]
+    fn names_the_streams_with_an_alarm_among_too_many() {
+        let log = ArrivalLog::new();
+        let mut push = batch("app", &[SECOND]);
+        let report = Labels::from_pairs([("job_id", "7"), ("stream", "run_state")]);
+        push.streams.push(BatchStream { id: StreamId(2), labels: report.clone(), entries: 0..1 });
+        record(&log, &push, NOW, false);
+        let few = log.report(RETENTION).tenants.remove(0);
+        assert_eq!((few.streams.len(), few.alarms.len()), (2, 0));
+
+        let quiet = push.streams[0].clone();
+        push.streams =
+            Vec::from_iter((3..40_000).map(|id| BatchStream { id: StreamId(id), ..quiet.clone() }));
+        record(&log, &push, NOW, false);
+        let many = log.report(RETENTION).tenants.remove(0);
+        assert_eq!((many.streams.len(), many.ranges.len()), (0, 1));
+        assert_eq!(Vec::from_iter(many.alarms.iter().map(|alarm| &alarm.labels)), [&report]);
     }
 
     #[test]

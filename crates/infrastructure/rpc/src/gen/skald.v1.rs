@@ -902,6 +902,9 @@ pub struct TenantArrivals {
     /// These cover the entries that their senders state to be old logs.
     #[prost(message, repeated, tag = "5")]
     pub history_ranges: ::prost::alloc::vec::Vec<TimeRange>,
+    /// If there are too many streams, some or all of those with an alarm.
+    #[prost(message, repeated, tag = "6")]
+    pub alarms: ::prost::alloc::vec::Vec<StreamArrival>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamArrival {

@@ -350,7 +350,32 @@ impl ingester_server::Ingester for Adapter {
 
 fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
     let encode = |ranges: Vec<TimeRange>| ranges.into_iter().filter_map(convert::range_to_proto).collect();
-    let streams = arrivals.streams.into_iter().map(|stream| proto::StreamArrival {
+    proto::TenantArrivals {
+        tenant: arrivals.tenant.as_str().to_owned(),
+        ranges: encode(arrivals.ranges),
+        streams: arrivals.streams.iter().map(stream_arrival_to_proto).collect(),
+        alarms: arrivals.alarms.iter().map(stream_arrival_to_proto).collect(),
+        event_ranges: encode(arrivals.event_ranges),
+        history_ranges: encode(arrivals.history_ranges),
+    }
+}
+
+fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
+    let decode = |ranges: Vec<proto::TimeRange>| -> Result<_> {
+        ranges.into_iter().map(|range| convert::range_from_proto(Some(range))).collect()
+    };
+    Ok(Arrivals {
+        tenant: TenantId::new(&arrivals.tenant)?,
+        ranges: decode(arrivals.ranges)?,
+        streams: arrivals.streams.iter().map(stream_arrival_from_proto).collect::<Result<_>>()?,
+        alarms: arrivals.alarms.iter().map(stream_arrival_from_proto).collect::<Result<_>>()?,
+        event_ranges: decode(arrivals.event_ranges)?,
+        history_ranges: decode(arrivals.history_ranges)?,
+    })
+}
+
+fn stream_arrival_to_proto(stream: &StreamArrival) -> proto::StreamArrival {
+    proto::StreamArrival {
         labels: convert::encode_labels(&stream.labels),
         substream: (stream.substream != stream.labels).then(|| convert::encode_labels(&stream.substream)),
         times: convert::range_to_proto(stream.times),
@@ -361,39 +386,20 @@ fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
         lateness_millis: stream.lateness.as_millis() as u64,
         late_at: stream.late_at,
         serial: stream.serial,
-    });
-    proto::TenantArrivals {
-        tenant: arrivals.tenant.as_str().to_owned(),
-        ranges: encode(arrivals.ranges),
-        streams: streams.collect(),
-        event_ranges: encode(arrivals.event_ranges),
-        history_ranges: encode(arrivals.history_ranges),
     }
 }
 
-fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
-    let decode = |ranges: Vec<proto::TimeRange>| -> Result<_> {
-        ranges.into_iter().map(|range| convert::range_from_proto(Some(range))).collect()
-    };
-    let streams = arrivals.streams.into_iter().map(|stream| {
-        Ok(StreamArrival {
-            labels: convert::decode_labels(&stream.labels)?,
-            substream: convert::decode_labels(stream.substream.as_ref().unwrap_or(&stream.labels))?,
-            times: convert::range_from_proto(stream.times)?,
-            has_step: stream.has_step,
-            ends_with_step: stream.ends_with_step,
-            has_alarm: stream.has_alarm,
-            is_history: stream.is_history,
-            lateness: Duration::from_millis(stream.lateness_millis),
-            late_at: stream.late_at,
-            serial: stream.serial,
-        })
-    });
-    Ok(Arrivals {
-        tenant: TenantId::new(&arrivals.tenant)?,
-        ranges: decode(arrivals.ranges)?,
-        streams: streams.collect::<Result<_>>()?,
-        event_ranges: decode(arrivals.event_ranges)?,
-        history_ranges: decode(arrivals.history_ranges)?,
+fn stream_arrival_from_proto(stream: &proto::StreamArrival) -> Result<StreamArrival> {
+    Ok(StreamArrival {
+        labels: convert::decode_labels(&stream.labels)?,
+        substream: convert::decode_labels(stream.substream.as_ref().unwrap_or(&stream.labels))?,
+        times: convert::range_from_proto(stream.times)?,
+        has_step: stream.has_step,
+        ends_with_step: stream.ends_with_step,
+        has_alarm: stream.has_alarm,
+        is_history: stream.is_history,
+        lateness: Duration::from_millis(stream.lateness_millis),
+        late_at: stream.late_at,
+        serial: stream.serial,
     })
 }
