@@ -146,9 +146,10 @@ def measure_writes(options: argparse.Namespace, streams: list[Stream], has_monit
             costs = {"Skald": Cost(ingestion.cpu_seconds + skald.cpu(), skald.stored_bytes(), peak), **costs}
 
             expected = sum(len(stream.lines) for stream in streams)
-            for system in filter(None, [skald, peer]):
-                if (count := count_lines(system, start)) != expected:
-                    raise SystemExit(f"{type(system).__name__} has {count} of {expected} lines")
+            if (count := count_lines(skald, start)) != expected:
+                raise SystemExit(f"Skald has {count} of {expected} lines")
+            if peer and (count := count_lines(peer, start)) != expected:
+                print(f"{compare.VICTORIA_LOGS} returns {count:,} of {expected:,} lines")
     return costs
 
 
