@@ -7,13 +7,13 @@
 
 use super::*;
 
-/// A path substring and a suffix that identify each kind of object. In block names, `-c1-` means compaction
-/// level 1, and `-d1` means that the first delete request was applied. In the WAL directory, the file
+/// A path substring and a suffix that identify each kind of object. In block names, `-c2-` means compaction
+/// level 2, and `-d1` means that the first delete request was applied. In the WAL directory, the file
 /// `incarnations` has an ID for each process start, and the file `covered` has the WAL position up to which
 /// each tenant is flushed.
 const OBJECT_KINDS: [(&str, &str); 14] = [
     ("/date=", ".parquet"),
-    ("-c1-", ".parquet"),
+    ("-c2-", ".parquet"),
     ("-d1", ".parquet"),
     ("_delta_log/", ".json"),
     ("_delta_log/", ".checkpoint.parquet"),
@@ -57,7 +57,7 @@ fn build_table(data: &Path, earlier: &Path) -> Vec<String> {
         server.push_aged(&format!("app{}", batch % 4), 2 + batch % 4, &lines);
         expected.extend(lines);
     };
-    let settings = [FAST_DELETES, "--set=table.checkpoint_interval=4"];
+    let settings = [FAST_DELETES, "--set=table.checkpoint_interval=4", "--set=compactor.late_after=0s"];
     let server = start_compacting(data, &settings);
     for batch in 0..6 {
         push(&server, batch);
