@@ -17,7 +17,7 @@ use crate::incidents::{Cause, Matching, Stage};
 use crate::lifecycle::{self, Milestone, Phase, Stamp, State};
 use crate::record::Record;
 
-/// If only lines show that a run crashes again in the same way, that is another incident after this time.
+/// A run that keeps crashing and restarting is another incident after this time.
 const RECURRENCE: Duration = Duration::from_mins(15);
 
 /// The events that an examination calls for.
@@ -332,7 +332,7 @@ impl<'a> Batch<'a> {
         if has_ended_again && !self.examination.is_reported {
             self.matching.incidents[*decisive].take_if(|position| {
                 let recorded = &self.record.incidents.0[*position];
-                recorded.differs_from(description) || recorded.age(description.cause_time) > RECURRENCE
+                recorded.differs_from(description) || recorded.precedes(description.cause_time)
             });
         }
         verdict.problem

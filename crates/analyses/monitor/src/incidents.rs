@@ -435,9 +435,9 @@ impl Recorded {
         }
     }
 
-    /// Returns how long ago, at `time`, its cause was logged or its execution ended.
-    pub(crate) fn age(&self, time: Timestamp) -> Duration {
-        time.since(self.last)
+    /// Returns `true` if its cause was logged, and its execution had ended, clearly before `time`.
+    pub(crate) fn precedes(&self, time: Timestamp) -> bool {
+        time.since(self.last) > MAX_LINE_OFFSET
     }
 
     /// Returns what an event says of it. That `is_message` if it is the first event or the follow-up.

@@ -80,8 +80,8 @@ pub(crate) struct Tenant {
     deletes_due_at: Timestamp,
     trouble: Trouble,
     nodes: NodeReview,
-    /// When it was taken over with runs or stored logs.
-    resumed_at: Option<Timestamp>,
+    /// When this monitor began to follow it.
+    followed_since: Timestamp,
     /// When a pass last succeeded.
     passed_at: Timestamp,
     save_at: Timestamp,
@@ -130,7 +130,7 @@ impl Tenant {
             deletes_due_at: Timestamp::MAX,
             trouble: Trouble::default(),
             nodes: NodeReview::default(),
-            resumed_at: None,
+            followed_since: context.services.clock.now(),
             passed_at: context.services.clock.now(),
             save_at: Timestamp::MAX,
             id,

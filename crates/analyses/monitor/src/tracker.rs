@@ -28,6 +28,8 @@ use crate::record::Record;
 
 /// An exception is a failure after 45 seconds without a step.
 const SETTLING: f64 = 4.5;
+/// An agent that holds old entries sends more of them within 5 minutes, which is the longest pause between Promtail's retries.
+const RECONNECTION: u32 = 30;
 /// The report of a retry arrives within this time.
 const DELIVERY: Duration = Duration::from_secs(2);
 /// A silent run is examined each minute, and any other that is open each 5 minutes. Both slow down with time.
@@ -72,6 +74,8 @@ pub(crate) struct Tracker {
     alarm_at: Timestamp,
     /// When a report last changed its state.
     report_at: Timestamp,
+    /// When an entry last arrived that had been held back for a long time.
+    backlog_at: Timestamp,
     examined_at: Timestamp,
     ends_with_step: bool,
     has_new_lines: bool,
@@ -168,6 +172,9 @@ impl Tracker {
         self.is_recheck = false;
         self.is_suspect |= arrival.has_alarm;
         self.note_change(arrival.times);
+        if self.own_time(now).since(arrival.times.end) > LONG_SILENCE {
+            self.backlog_at = now;
+        }
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
             // Even a repeated report is news if nothing was thought to be running.
@@ -297,6 +304,15 @@ impl Tracker {
     /// Returns from when on the silence of one execution can be believed, which was first seen at `since`.
     pub(crate) fn silence_settled_at(since: Timestamp, interval: Duration) -> Timestamp {
         since.plus(interval.mul_f64(SETTLING))
+    }
+
+    /// Returns from when on a silence is not that of an agent which has yet to reconnect, or to deliver the rest of what it holds.
+    /// The monitor has followed the tenant since `followed_since`.
+    pub(crate) fn caught_up_at(&self, followed_since: Timestamp, interval: Duration) -> Timestamp {
+        if self.novelty() == Novelty::History {
+            return 0;
+        }
+        followed_since.max(self.backlog_at).plus(interval * RECONNECTION)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -439,6 +455,35 @@ mod tests {
         record
     }
 
+    fn report(time: Timestamp) -> StreamArrival {
+        let labels = Labels::from_pairs([("stream", "run_state")]);
+        StreamArrival {
+            substream: labels.clone(),
+            labels,
+            times: TimeRange::inclusive(time, time),
+            has_step: false,
+            ends_with_step: false,
+            has_alarm: false,
+            is_history: false,
+            lateness: Duration::ZERO,
+            late_at: 0,
+            serial: 0,
+        }
+    }
+
+    #[test]
+    fn a_silence_counts_five_minutes_after_the_start_of_the_monitor_and_after_the_last_old_entry() {
+        let interval = Duration::from_secs(10);
+        let mut tracker = Tracker { is_news: true, ..Tracker::default() };
+        assert_eq!(tracker.caught_up_at(50 * MINUTE, interval), 55 * MINUTE);
+
+        tracker.add_arrival(&report(30 * MINUTE), interval, 60 * MINUTE);
+        assert_eq!(tracker.caught_up_at(50 * MINUTE, interval), 65 * MINUTE);
+
+        tracker.add_arrival(&report(62 * MINUTE), interval, 62 * MINUTE);
+        assert_eq!(tracker.caught_up_at(50 * MINUTE, interval), 65 * MINUTE);
+    }
+
     #[test]
     fn one_arrival_from_the_future_sets_the_clock_of_the_run() {
         const HOUR: i64 = 60 * MINUTE;
@@ -492,19 +537,7 @@ mod tests {
     #[test]
     fn repeated_report_has_a_run_examined_only_if_it_was_thought_to_be_over() {
         let interval = Duration::from_secs(10);
-        let labels = Labels::from_pairs([("stream", "run_state")]);
-        let repetition = StreamArrival {
-            substream: labels.clone(),
-            labels,
-            times: TimeRange::inclusive(MINUTE, MINUTE),
-            has_step: false,
-            ends_with_step: false,
-            has_alarm: false,
-            is_history: false,
-            lateness: Duration::ZERO,
-            late_at: 0,
-            serial: 0,
-        };
+        let repetition = report(MINUTE);
         for phase in [FAILED, Phase { status: Status::Running, has_ended: false, ..FAILED }] {
             let record = record(phase);
             let mut tracker = Tracker { records: [(0, record)].into(), ..Tracker::default() };

@@ -58,7 +58,11 @@ impl CompressedBatch {
 
     /// Compresses all streams lightly, for the only ingester, and keeps the batch in case that runs in this process.
     pub fn unreplicated(batch: Arc<Batch>) -> Self {
-        let compressed = Self::with_level(&batch.encode(|_| true), UNREPLICATED_LEVEL);
+        Self::with_original(batch, UNREPLICATED_LEVEL)
+    }
+
+    fn with_original(batch: Arc<Batch>, level: i32) -> Self {
+        let compressed = Self::with_level(&batch.encode(|_| true), level);
         Self { original: Some(batch), ..compressed }
     }
 
@@ -135,8 +139,7 @@ impl CompressedBatch {
 impl From<Arc<Batch>> for CompressedBatch {
     /// Compresses all streams, and keeps the batch for an ingester in this process.
     fn from(batch: Arc<Batch>) -> Self {
-        let compressed = Self::new(&batch.encode(|_| true));
-        Self { original: Some(batch), ..compressed }
+        Self::with_original(batch, NETWORK_LEVEL)
     }
 }
 

@@ -233,30 +233,23 @@ fn announces_retry(event: &Event<'_>) -> bool {
 fn is_handled<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let position = timeline.events.partition_point(|event| event.index < fault.index);
     let mut neighbors = timeline.events.iter().skip(position.saturating_sub(1)).take(3);
+    let later = after(&timeline.process(fault).routine, fault);
     neighbors
         .any(|event| announces_retry(event) && event.time().abs_diff(fault.time()) < SECOND.unsigned_abs())
         || (!fault.is_at_least(Severity::Crash)
-            && later_lines(timeline, fault).any(|line| line.since(fault) > MAX_SHUTDOWN_TIME / 4))
+            && later.last().is_some_and(|line| line.since(fault) > MAX_SHUTDOWN_TIME / 4))
 }
 
 /// Returns `true` if the process logged on after `fault` for longer than a dying one would, or to the end of its work. The number
 /// of lines alone proves nothing, because a dying process may dump its state, and its script may print a long epilogue.
 fn keeps_logging<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let own = timeline.process(fault);
-    let later = || later_lines(timeline, fault);
-    let is_late = later().nth_back(MAX_LAST_WORDS).is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
-    let has_outlived = later().next_back().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME)
-        || (own.completes_after(fault, Claim::Word) && later().nth(MAX_SHUTDOWN_LINES).is_some());
+    let later = after(&own.routine, fault);
+    let is_late =
+        later.iter().nth_back(MAX_LAST_WORDS).is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
+    let has_outlived = later.last().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME)
+        || (own.completes_after(fault, Claim::Word) && later.len() > MAX_SHUTDOWN_LINES);
     (has_outlived && !fault.is_at_least(Severity::Crash)) || (is_late && timeline.last_progress().is_none())
-}
-
-/// Returns the routine lines of the process of `fault` after it. Those of a sidecar do not show that it lives.
-fn later_lines<'a>(
-    timeline: &Timeline<'a>,
-    fault: &'a Event<'a>,
-) -> impl DoubleEndedIterator<Item = &'a Event<'a>> {
-    let later = after(&timeline.process(fault).routine, fault).iter().copied();
-    later.filter(|event| event.line.container == fault.line.container)
 }
 
 /// Returns `true` for a connection that broke because the run had completed.

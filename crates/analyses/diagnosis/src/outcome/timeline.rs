@@ -35,14 +35,27 @@ pub(crate) struct Timeline<'a> {
     pub(crate) workers: BTreeMap<&'a WorkerId, Trail<'a>>,
     /// The events of each source. The order of events is known only within a source.
     pub(crate) sources: BTreeMap<usize, Trail<'a>>,
-    /// The events of each worker in each source.
-    processes: BTreeMap<(usize, &'a WorkerId), Trail<'a>>,
+    processes: BTreeMap<Process<'a>, Trail<'a>>,
     /// See [`Self::other_sources`].
     liveliest_sources: BTreeSet<usize>,
     last_progress: Option<&'a Event<'a>>,
 }
 
-/// The signs of life of one worker, one source, or one worker within one source.
+/// One worker within one source and one container. The lines of a sidecar do not show that it lives.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Process<'a> {
+    source: usize,
+    worker: &'a WorkerId,
+    container: u64,
+}
+
+impl<'a> Process<'a> {
+    fn new(event: &'a Event<'a>) -> Self {
+        Self { source: event.source, worker: &event.worker, container: event.line.container }
+    }
+}
+
+/// The signs of life of one worker, one source, or one process.
 #[derive(Default)]
 pub(crate) struct Trail<'a> {
     /// The routine lines, including those in `progress`.
@@ -74,7 +87,7 @@ impl<'a> Timeline<'a> {
 
             timeline.workers.entry(&event.worker).or_default().add(event, advanced_from);
             timeline.sources.entry(event.source).or_default().add(event, advanced_from);
-            timeline.processes.entry((event.source, &event.worker)).or_default().add(event, advanced_from);
+            timeline.processes.entry(Process::new(event)).or_default().add(event, advanced_from);
         }
 
         timeline.add_liveliest(|trail| trail.shows_work().then_some(0));
@@ -96,9 +109,9 @@ impl<'a> Timeline<'a> {
         &self.sources[&event.source]
     }
 
-    /// Returns the trail of the worker of `event` in its source.
+    /// Returns the trail of the process of `event`.
     pub(crate) fn process(&self, event: &'a Event<'a>) -> &Trail<'a> {
-        &self.processes[&(event.source, &event.worker)]
+        &self.processes[&Process::new(event)]
     }
 
     /// Returns those of the other sources that best show work, a completion and late progress. With a file for each rank,

@@ -165,6 +165,14 @@ fn crashes_that_were_retried_at_once_are_an_incident_from_the_tenth_and_again_af
 }
 
 #[test]
+fn without_reports_each_crash_is_an_incident_although_it_has_the_same_cause() {
+    let runs = [(1, 0), (4, 1)].map(|(minute, restarts)| {
+        (minute, Run { restarts, signature: "KeyError".into(), ..run(minute, Status::Failed, None) })
+    });
+    assert_eq!(story(runs), ["started running 0", "ended failed 1 #0", "ended failed 4 #1"]);
+}
+
+#[test]
 fn hang_without_a_scheduler_ends_after_an_hour() {
     let runs = [6, 62].map(|minute| (minute, run(1, Status::Stalled, None)));
     assert_eq!(story(runs), ["started running 0", "stalled stalled 6 #0", "ended stalled 62 #0"]);

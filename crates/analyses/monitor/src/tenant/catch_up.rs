@@ -24,10 +24,6 @@ impl Tenant {
         };
         let Checkpoint { mut progress, backlogs, has_events, event_labels, runs } = checkpoint;
 
-        // A monitor that was stopped before its first checkpoint leaves only the tenant's blocks.
-        if has_events || !progress.backlog.is_empty() {
-            self.resumed_at = Some(now);
-        }
         let unsaved = std::mem::replace(&mut self.backlogs, backlogs);
         self.backlogs.merge(&unsaved);
         for [start, end] in std::mem::take(&mut progress.backlog) {

@@ -22,8 +22,6 @@ use crate::writer::Entry;
 
 /// A failure on a known node is examined again after this many intervals, because the kernel log comes from another collector.
 const SECOND_LOOK: u32 = 5;
-/// After the monitor has started, agents get this many intervals to deliver what they hold, before silence counts.
-const RECONNECTION: u32 = 30;
 /// The events of an old run are at most this much newer than its last line.
 const MAX_EVENT_DELAY: Duration = Duration::from_hours(7 * 24);
 /// One check diagnoses this many executions for their events, so that other runs get their turn. The next goes on with the rest.
@@ -300,7 +298,7 @@ impl Check<'_> {
 
         let mut until = self.tracker.retry_deadline(verdict, self.now);
         if matches!(verdict.status, Status::Stalled | Status::Lost) && index != self.examination.decisive {
-            until = until.max(self.reconnected_at()).max(Tracker::silence_settled_at(since, interval));
+            until = until.max(self.caught_up_at()).max(Tracker::silence_settled_at(since, interval));
         }
         // A query can find entries before the ingesters have reported them, and only their arrival makes them news.
         let is_past = verdict.times.end <= self.batch.record.told_until;
@@ -322,19 +320,14 @@ impl Check<'_> {
         let time =
             self.tracker.settled_at(run, phase, self.has_peers, self.tenant.context.interval, self.now);
         if matches!(phase.status, Status::Stalled | Status::Lost) {
-            time.max(self.reconnected_at())
+            time.max(self.caught_up_at())
         } else {
             time
         }
     }
 
-    /// Returns from when on a silence is not that of agents which have yet to reconnect.
-    fn reconnected_at(&self) -> Timestamp {
-        if self.tracker.novelty() == Novelty::History {
-            return 0;
-        }
-        let resumed_at = self.tenant.resumed_at;
-        resumed_at.map_or(0, |time| time.plus(self.tenant.context.interval * RECONNECTION))
+    fn caught_up_at(&self) -> Timestamp {
+        self.tracker.caught_up_at(self.tenant.followed_since, self.tenant.context.interval)
     }
 
     fn novelty(&self, index: usize) -> Novelty {

@@ -234,6 +234,13 @@ impl Collected {
         Line { origin, source: Arc::new(source), level: Level::new(labels.get(LEVEL)), ..Line::default() }
     }
 
+    /// Returns what the lines with the labels and the structured metadata of `entry` have in common.
+    fn entry_template(&self, entry: &LogEntry) -> Line {
+        let name = skald_records::origin::Origin::for_entry(entry).get(Part::Container);
+        let container = name.map_or(0, |name| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
+        Line { container, ..self.line_template(&self.project(&entry.labels)) }
+    }
+
     /// Adds those of `entries`, which are oldest first, that are new.
     pub(super) fn add(&mut self, entries: &[LogEntry]) {
         if self.bytes > MAX_BYTES {
@@ -247,9 +254,7 @@ impl Collected {
                 continue;
             }
 
-            let template = templates
-                .entry(&*entry.labels)
-                .or_insert_with(|| self.line_template(&self.project(&entry.labels)));
+            let template = templates.entry(&*entry.labels).or_insert_with(|| self.entry_template(entry));
             let mut line = to_line(entry, template);
             line.origin.rank = line.origin.rank.or(self.srun_task(&line.source));
             self.bytes += line_bytes(&line);
@@ -260,7 +265,7 @@ impl Collected {
     /// Adds the first entries of one source.
     pub(super) fn add_head(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
-        let template = self.line_template(&self.project(&first.labels));
+        let template = self.entry_template(first);
         self.evidence.head.extend(entries.iter().map(|entry| to_line(entry, &template)));
     }
 
@@ -361,8 +366,6 @@ fn to_line(entry: &LogEntry, template: &Line) -> Line {
         .with_entry(&entry.line, entry.labels.structured_metadata.as_ref());
     // Standard output is read separately, so its lines can land inside a traceback.
     line.writer ^= u64::from(label(&entry.labels, "stream") == Some("stderr"));
-    let container = skald_records::origin::Origin::for_entry(entry).get(Part::Container);
-    line.container = container.map_or(0, |name| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
     // This is not a part of the template, because a script with many commands would then get a query for each.
     if let Some(command) = entry.labels.stream.get(COMMAND_LABEL) {
         Arc::make_mut(&mut line.source).command = command.into();
