@@ -123,6 +123,7 @@ impl Executions {
         let blames = self.blames(statuses);
         let verdict = |(index, own): (usize, &Execution)| Verdict {
             execution: own.id,
+            alias: own.alias(),
             delegate: delegate(&blames, index),
             command: Verdict::hash_command(&own.report.command_id),
             is_open: own.is_open(),

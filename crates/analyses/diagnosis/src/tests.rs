@@ -292,6 +292,21 @@ fn lines_of_a_sidecar_are_no_recovery() {
 }
 
 #[test]
+fn repeated_lines_of_a_sidecar_hide_no_hang() {
+    for chatter in ["level=info msg=\"flushed\"", "level=error msg=\"failed to flush: connection refused\""] {
+        let mut log = Log::default();
+        for step in 1..=110 {
+            log.line(f64::from(step), "fit", &format!("step={step}/5000 loss=1.5"));
+        }
+        for second in (115..1000).step_by(10) {
+            log.line(f64::from(second), "fit", chatter);
+            log.0.last_mut().unwrap().container = 1;
+        }
+        assert_eq!(Evidence::from_lines(log.0).diagnose(1000 * SECOND).status, Status::Lost, "{chatter}");
+    }
+}
+
+#[test]
 fn only_a_retry_undoes_the_failure_of_a_task() {
     for [train, cleanup] in [["train", "cleanup"], ["", ""]] {
         let mut log = Log::default();

@@ -92,7 +92,9 @@ impl Incidents {
     pub(crate) fn find(&self, verdicts: &[Verdict]) -> Matching {
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for (index, verdict) in verdicts.iter().enumerate() {
-            by_name.entry(verdict.execution.name()).or_default().push(index);
+            for id in [verdict.execution].into_iter().chain(verdict.alias) {
+                by_name.entry(id.name()).or_default().push(index);
+            }
         }
 
         let mut matching = Matching { incidents: vec![None; verdicts.len()], ..Matching::default() };

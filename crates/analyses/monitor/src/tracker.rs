@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_diagnosis::identity::{is_events, is_process, is_reports};
-use skald_diagnosis::{MIN_HANG_TIME, RETRY_GRACE, Run, Status, Verdict};
+use skald_diagnosis::{CRASH_LOOP, MIN_HANG_TIME, RETRY_GRACE, Status, Verdict};
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 use skald_rpc::ingester::StreamArrival;
 use skald_runs::Locator;
 use skald_runs::events::STATUS_INTERVAL;
+use skald_runs::watch::Description;
 
 use crate::Novelty;
 use crate::health::Trouble;
@@ -377,16 +378,22 @@ impl Tracker {
         })
     }
 
-    /// Returns from when on the new `phase` of `run` can be believed. `has_peers` tells whether other trials log beside it.
+    /// Returns from when on the new `phase` of the run can be believed. `has_peers` tells whether other trials log beside it.
     pub(crate) fn settled_at(
         &self,
-        run: &Run,
+        description: &Description,
         phase: Phase,
         has_peers: bool,
         interval: Duration,
         now: Timestamp,
     ) -> Timestamp {
-        let held_at = self.held_at.unwrap_or(now);
+        let run = &description.run;
+        let mut held_at = self.held_at.unwrap_or(now);
+        // Until the run is in a crash loop, the crash of each attempt has to settle anew.
+        if phase.status == Status::Failed && (1..CRASH_LOOP).contains(&run.own_restarts()) {
+            held_at = held_at.max(description.cause_time.saturating_add(self.skew));
+        }
+
         let since = match phase.status {
             Status::Running => return 0,
             _ if run.platform.as_ref().is_some_and(|platform| platform.state.is_final())
@@ -440,6 +447,7 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use skald_diagnosis::Run;
     use skald_model::Labels;
     use skald_model::time::MINUTE;
 
@@ -482,6 +490,18 @@ mod tests {
 
         tracker.add_arrival(&report(62 * MINUTE), interval, 62 * MINUTE);
         assert_eq!(tracker.caught_up_at(50 * MINUTE, interval), 65 * MINUTE);
+    }
+
+    #[test]
+    fn the_crash_of_each_attempt_settles_anew_until_the_run_is_in_a_crash_loop() {
+        let tracker = Tracker { held_at: Some(MINUTE), alarm_at: 2 * MINUTE, ..Tracker::default() };
+        let settled_at = |restarts| {
+            let mut description = Description::default();
+            description.run.restarts = restarts;
+            description.cause_time = 2 * MINUTE;
+            tracker.settled_at(&description, FAILED, false, Duration::from_secs(40), 2 * MINUTE) / MINUTE
+        };
+        assert_eq!([0, 2, CRASH_LOOP].map(settled_at), [4, 5, 4]);
     }
 
     #[test]

@@ -40,6 +40,10 @@ pub(crate) enum Subject {
     AnyIncident,
     /// That a correction was withdrawn. It is only a mark, for a monitor that no longer remembers the incident.
     AnyCorrection,
+    /// That the last message was a correction. It is only a mark, so that no digest holds back the next incident.
+    Recovery,
+    /// That a digest has told of an incident after a correction. It is only a mark, so that a success is told.
+    Relapse,
 }
 
 impl Event {
@@ -145,6 +149,8 @@ impl Subject {
             Self::AnyRestart => "any restart".to_owned(),
             Self::AnyIncident => "any incident".to_owned(),
             Self::AnyCorrection => "any correction".to_owned(),
+            Self::Recovery => "recovery".to_owned(),
+            Self::Relapse => "relapse".to_owned(),
         };
         xxh3_64_with_seed(text.as_bytes(), run)
     }

@@ -202,7 +202,8 @@ impl Examination {
         };
         Verdict {
             execution,
-            delegate: None,
+            alias: None,
+delegate: None,
             command: Verdict::hash_command(&run.command_id),
             is_open: false,
             times: self.locator.times(),

@@ -207,6 +207,12 @@ impl Execution {
         TimeRange::inclusive(first, self.last)
     }
 
+    /// See [`Verdict::alias`](super::verdict::Verdict::alias).
+    pub(super) fn alias(&self) -> Option<ExecutionId> {
+        let has_parts = self.launches.iter().any(|launch| launch.subject() == Subject::Part);
+        (has_parts && self.attempt > 0).then(|| ExecutionId::new(&self.report.id, "", 0))
+    }
+
     pub(super) fn start(&self) -> Option<Timestamp> {
         self.launches.iter().filter_map(Launch::start).min()
     }

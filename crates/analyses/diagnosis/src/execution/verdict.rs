@@ -10,6 +10,8 @@ use crate::outcome::finding::Status;
 pub struct Verdict {
     /// The execution.
     pub execution: ExecutionId,
+    /// The ID that the parts of a later attempt of a job have, for as long as only they are reported.
+    pub alias: Option<ExecutionId>,
     /// The position of the verdict that stands for its failure: that on the job around a terminated command, or on the command with which
     /// a job or another command has failed. The two are one incident, whichever is reported first.
     pub delegate: Option<usize>,

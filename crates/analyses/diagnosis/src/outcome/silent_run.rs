@@ -184,12 +184,14 @@ fn overdue<'a>(
     })
 }
 
-/// Returns the last step, or the last line with a new wording after it, if only *chatter* follows: the repeated lines of a sidecar,
+/// Returns the last step, or the last line with a new wording after it, if only *chatter* follows: the repeated lines and errors of a sidecar,
 /// a monitor or a retry. After the end of the training, such lines may be its upload.
 fn last_before_chatter<'a>(timeline: &Timeline<'a>) -> Option<&'a Event<'a>> {
     let step = timeline.last_progress().filter(|step| timeline.source(step).trained.is_some())?;
-    let routine = timeline.events.iter().filter(|event| event.is_routine() && event.progress.is_none());
-    let (earlier, later): (Vec<_>, Vec<_>) = routine.partition(|event| event.index < step.index);
+    let may_be_chatter =
+        |event: &&Event<'_>| event.is_routine() || (event.fault().is_some() && !event.is_at_least(Severity::Caught));
+    let lines = timeline.events.iter().filter(may_be_chatter).filter(|event| event.progress.is_none());
+    let (earlier, later): (Vec<_>, Vec<_>) = lines.partition(|event| event.index < step.index);
     if later.len() < MIN_REPETITIONS || later.last()?.since(step) < MIN_RHYTHM_TIME {
         return None;
     }

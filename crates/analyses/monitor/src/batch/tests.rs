@@ -54,6 +54,7 @@ impl Store {
         examination.observed = run.platform.as_ref().and(Some(now));
         examination.verdicts.push(Verdict {
             execution,
+            alias: None,
             delegate: None,
             command: None,
             is_open: false,

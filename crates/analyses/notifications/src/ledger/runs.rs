@@ -201,10 +201,13 @@ impl Ledger {
 
     /// Returns `true` if `event` resolves an incident of which somebody may have heard, and not of its end.
     fn is_correction_due(&self, event: &Event) -> bool {
+        // A run that keeps crashing would get a correction for each start, so only its success counts.
+        let ends_relapse =
+            event.stored.run.status == Status::Succeeded && self.telling(event, Subject::Relapse).is_some();
         event.resolved().into_iter().any(|id| {
             match (self.telling(event, Subject::Correction(id)), self.telling(event, Subject::Incident(id))) {
                 (Some(correction), _) => correction == Telling::Owed,
-                (None, Some(incident)) => incident != Telling::Counted,
+                (None, Some(incident)) => incident != Telling::Counted || ends_relapse,
                 (None, None) => self.legacy_runs.get(&event.run).is_some_and(|legacy| legacy.is_open()),
             }
         })
@@ -272,13 +275,7 @@ impl Ledger {
     /// Adds an incident to its schedule, or else to its series, which may keep it for a digest.
     fn count_incident(&mut self, event: &Event, reference: Reference) -> Result<(), Silence> {
         let Some(schedule) = event.schedule else {
-            let series = self.runs.series.entry(series_key(event)).or_insert_with(|| Series::new(event));
-            if series.alone == MAX_ALIKE {
-                series.digest.add(reference);
-                return Err(Silence::InDigest);
-            }
-            series.alone += 1;
-            return Ok(());
+            return self.add_to_series(event, reference);
         };
 
         let is_first = self.telling(event, Subject::AnyIncident).is_none()
@@ -289,8 +286,26 @@ impl Ledger {
         if is_repeat { Err(Silence::InDigest) } else { Ok(()) }
     }
 
+    fn add_to_series(&mut self, event: &Event, reference: Reference) -> Result<(), Silence> {
+        let recovery = self.runs.subjects.remove(&Subject::Recovery.key(event.run));
+        let series = self.runs.series.entry(series_key(event)).or_insert_with(|| Series::new(event));
+        if series.alone < MAX_ALIKE {
+            series.alone += 1;
+            return Ok(());
+        }
+
+        series.digest.add(reference);
+        if recovery.is_some() {
+            series.digest.due_at = series.digest.due_at.min(event.stored.time);
+            self.mark(event, Subject::Relapse, event.stored.time, Telling::Counted);
+        }
+        Err(Silence::InDigest)
+    }
+
     fn add_correction(&mut self, event: &Event) {
         let time = event.stored.time;
+        self.mark(event, Subject::Recovery, time, Telling::Counted);
+        self.runs.subjects.remove(&Subject::Relapse.key(event.run));
         self.runs.subjects.remove(&Subject::AnyCorrection.key(event.run));
         for id in event.resolved() {
             // It must not be forgotten before its incident.

@@ -189,6 +189,25 @@ fn the_fourth_incident_of_a_run_with_one_cause_goes_into_a_digest() {
 }
 
 #[test]
+fn the_last_message_of_a_crash_loop_says_whether_the_run_works() {
+    let mut ledger = Ledger::new(START, START);
+    for minute in [1, 3, 5] {
+        ledger.add_event(&failure(0, minute, "a"), START).unwrap();
+        ledger.add_event(&correction(0, minute + 1, &[minute]), START).unwrap();
+    }
+    assert_eq!(ledger.add_event(&failure(0, 7, "a"), START), Err(Silence::InDigest));
+    assert_eq!(ledger.take_digest(START + 7 * MINUTE).len(), 1);
+
+    assert!(ledger.add_event(&correction(0, 8, &[7]), START).is_err());
+    assert_eq!(ledger.add_event(&failure(0, 9, "a"), START), Err(Silence::InDigest));
+    assert!(ledger.take_digest(START + 10 * MINUTE).is_empty());
+
+    let mut success = correction(0, 11, &[9]);
+    success.stored.run.status = Status::Succeeded;
+    assert_eq!(news(&ledger.add_event(&success, START).unwrap()[0]).message, Some(Message::Correction));
+}
+
+#[test]
 fn a_digest_hides_no_cause_that_arrives_later() {
     let failures = Vec::from_iter((1..=5).map(|minute| failure(0, minute, "exit 1")));
     let follow_ups =
