@@ -142,6 +142,8 @@ def measure_writes(options: argparse.Namespace, streams: list[Stream], has_monit
         with rig.Skald(options, tables, rig.COMPACT_NOW | rig.NO_MONITOR) as process:
             process.settle()
             skald = systems.Skald([process], tables)
+            if len(blocks := skald.blocks()) != sum("-c2-" in add["path"] for add, _ in blocks):
+                raise SystemExit("Skald has not closed the slice")
             peak = max(ingestion.peak_megabytes, skald.peak_megabytes())
             costs = {"Skald": Cost(ingestion.cpu_seconds + skald.cpu(), skald.stored_bytes(), peak), **costs}
 

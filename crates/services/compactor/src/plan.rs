@@ -136,7 +136,7 @@ struct DayPlanner<'a> {
     slice_nanos: i64,
     /// The flushed blocks, in arrival order.
     flushed: Vec<Arc<BlockEntry>>,
-    /// The slices that a recently flushed block overlaps.
+    /// The slices with recently received entries that are not in final blocks.
     active_slices: BTreeSet<i64>,
     slices: BTreeMap<i64, CompactedSlice>,
     /// The compacted blocks that must be split, because they were written before the slices were halved.
@@ -172,10 +172,13 @@ impl<'a> DayPlanner<'a> {
         let mut compacted = Vec::new();
         // A compacted block that spans several halved slices but needs no split yet takes part in no job.
         for block in blocks {
+            if block.origin.level < FINAL_LEVEL
+                && block.origin.max_received + whole_seconds(settings.close_after) > now
+            {
+                active_slices.extend(slice_range(block, slice_nanos));
+            }
+
             if block.origin.level == FLUSHED_LEVEL {
-                if block.origin.max_received + whole_seconds(settings.close_after) > now {
-                    active_slices.extend(slice_range(block, slice_nanos));
-                }
                 flushed.push(block.clone());
             } else if slice_nanos >= settings.slice_nanos || slice_range(block, slice_nanos).count() <= 1 {
                 compacted.push(block);
@@ -281,7 +284,7 @@ impl<'a> DayPlanner<'a> {
         slice_range(block, self.slice_nanos).any(|slice| self.is_closing(slice))
     }
 
-    /// Returns whether a slice ended at least `close_after` ago, and has no flushed block received since that long.
+    /// Returns whether a slice ended at least `close_after` ago, and has received no entry for that long.
     fn is_closing(&self, slice: i64) -> bool {
         self.seconds_since_end(slice) >= whole_seconds(self.settings.close_after)
             && !self.active_slices.contains(&slice)

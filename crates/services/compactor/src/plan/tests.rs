@@ -410,6 +410,19 @@ fn closes_a_slice_that_was_gathered_in_one_merge() {
 }
 
 #[test]
+fn a_slice_stays_open_while_a_late_agent_delivers_it() {
+    let mut table = SimulatedTable::new(settings());
+    for flush in 0..24 {
+        let now = 5 * HOUR + 60 * flush;
+        table.flush(now, &[(flush, 1 << 20)], false);
+        table.compact(now);
+    }
+    table.compact(7 * HOUR);
+    assert_eq!(Vec::from_iter(table.blocks.iter().map(|block| block.origin.level)), [FINAL_LEVEL]);
+    assert_eq!(table.max_rewrites(), 2);
+}
+
+#[test]
 fn skips_final_blocks() {
     let mut table = SimulatedTable::new(settings());
     table.flush(600, &[(0, 1000)], false);
