@@ -203,7 +203,7 @@ impl Examination {
         Verdict {
             execution,
             alias: None,
-delegate: None,
+            delegate: None,
             command: Verdict::hash_command(&run.command_id),
             is_open: false,
             times: self.locator.times(),

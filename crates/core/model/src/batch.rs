@@ -64,11 +64,13 @@ pub struct Entries {
 
 impl Entries {
     /// Returns the line of `entry`.
+    #[inline]
     pub fn line(&self, entry: &EntryRef) -> &[u8] {
         &self.body[entry.line_start as usize..][..entry.line_len as usize]
     }
 
     /// Returns the structured metadata of `entry`.
+    #[inline]
     pub fn metadata(&self, entry: &EntryRef) -> LabelsRef<'_> {
         LabelsRef::from_trusted(
             &self.metadata[entry.metadata_start as usize..][..entry.metadata_len as usize],

@@ -4,6 +4,7 @@
 //! in Loki). Storage writes some fields as columns, and each line's [`LineFormat`] in a *format column*.
 
 use std::fmt;
+use std::ops::Range;
 
 /// Follows each key in a [`Field::json_path`], so the path `a.b` is stored as `a"b"`.
 pub const PATH_TERMINATOR: char = '"';
@@ -93,11 +94,44 @@ impl FieldValues {
     }
 }
 
+/// A part of a line in which other digits would change neither its keys nor its structure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ValueSpan {
+    /// Its bytes.
+    pub range: Range<usize>,
+    /// Whether it must begin like a number.
+    pub is_number: bool,
+    /// What the reader makes of it.
+    pub usage: SpanUse,
+}
+
+/// What a [`FieldReader`] makes of a [`ValueSpan`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpanUse {
+    /// It yields no value.
+    Ignored,
+    /// It is the value of this field.
+    Verbatim(u32),
+    /// It yields a value that differs from its bytes.
+    Decoded,
+}
+
 /// Extracts fields from lines with the same semantics as the LogQL parser stages. Its memory is bounded: once it
 /// has seen too many keys, it leaves lines with new ones unparsed.
 pub trait FieldReader: Send {
     /// Replaces `values` with the fields of `line`, at most one value per field, and returns the line's format.
     fn read(&mut self, line: &[u8], values: &mut FieldValues) -> LineFormat;
+
+    /// Returns the values of the `line` that was read last, in order. Any line that differs only in the digits, decimal or hexadecimal,
+    /// of those values has the same format and the same fields. Returns `None` if the reader cannot promise that.
+    fn value_spans(&mut self, _line: &[u8]) -> Option<Vec<ValueSpan>> {
+        None
+    }
+
+    /// Returns `true` if it has seen so many keys that it no longer keeps the promise of [`Self::value_spans`].
+    fn is_exhausted(&self) -> bool {
+        false
+    }
 
     /// Returns the fields seen so far. No other field occurs in a line whose fields were extracted.
     fn fields(&self) -> &[Field];

@@ -64,7 +64,8 @@ pub(crate) use line_index::{
     Overflow, PerClass,
 };
 pub use line_index::{
-    IndexKind, IndexLocation, LINE_INDEXES, LineIndexKeys, LineSearch, LoadedIndex, PageProbe, PageSet,
+    EntriesFilter, IdSearch, IndexKind, IndexLocation, LINE_INDEXES, LineIndexKeys, LineSearch, LoadedIndex,
+    PageProbe, PageSet,
 };
 pub use meta::{BlockMeta, TAIL_SIZE_HINT};
 pub use predicate::PreparedPredicate;

@@ -221,6 +221,7 @@ impl Core {
     #[tracing::instrument(name = "ingester::memtable", level = "trace", skip_all)]
     pub(crate) fn apply_logged(&self, tenant: &Arc<Tenant>) {
         let mut to_publish = Vec::new();
+        let mut to_index = Vec::new();
         {
             let mut state = tenant.lock();
             while let Some(buffered) = state.in_flight.pop_logged() {
@@ -230,12 +231,16 @@ impl Core {
                 if !buffered.stamp.imported && self.tails.has_tail(&tenant.id) {
                     to_publish.push(buffered.clone());
                 }
+                to_index.push(buffered.clone());
                 self.insert(&tenant.id, &mut state, buffered, self.clock.now());
             }
         }
 
         for buffered in to_publish {
             self.tails.publish(&tenant.id, &buffered);
+        }
+        for buffered in to_index {
+            buffered.index();
         }
 
         self.schedule_flush(tenant);
@@ -300,10 +305,11 @@ impl Core {
         reservation: Reservation,
     ) {
         let now = self.clock.now();
+        let buffered = Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation));
+        buffered.index();
         let (tenant, ()) = self.with_tenant(id, |state| {
-            let new_streams = state.track_replayed(&batch, now);
+            let new_streams = state.track_replayed(&buffered.batch, now);
             self.record_new_streams(id, state, new_streams);
-            let buffered = Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation));
             self.insert(id, state, buffered, now);
         });
         self.schedule_flush(&tenant);

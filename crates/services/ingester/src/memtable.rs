@@ -40,6 +40,7 @@ use skald_model::{
     TimeRange, Timestamp,
 };
 use skald_runtime::memory::Reservation;
+use skald_storage::block::{EntriesFilter, IdSearch};
 
 use crate::wal::Lsn;
 pub use rows::Row;
@@ -73,6 +74,8 @@ pub struct BufferedBatch {
     /// For each stream, the oldest table version that is known to have its entries, or `i64::MAX`. Allocated on the
     /// first mark.
     flushed_at: OnceLock<Box<[AtomicI64]>>,
+    /// Set by [`Self::index`].
+    ids: OnceLock<EntriesFilter>,
 }
 
 /// The batches of a memtable, which [`Row`]s index into.
@@ -169,7 +172,18 @@ impl BufferedBatch {
             reservation: Some(reservation),
             latest_duplicate: OnceLock::new(),
             flushed_at: OnceLock::new(),
+            ids: OnceLock::new(),
         }
+    }
+
+    /// Indexes the IDs in its entries. This reads all of them, so no lock should be held.
+    pub(crate) fn index(&self) {
+        self.ids.get_or_init(|| EntriesFilter::new(&self.batch.entries));
+    }
+
+    /// Returns `false` if its index shows that no entry has the IDs of `search`.
+    pub(crate) fn may_have(&self, search: &IdSearch) -> bool {
+        self.ids.get().is_none_or(|ids| ids.may_match(search))
     }
 
     /// Returns a copy with the LSN, stamp and stream IDs, but no entries.
@@ -186,6 +200,7 @@ impl BufferedBatch {
             reservation: None,
             latest_duplicate: OnceLock::new(),
             flushed_at: OnceLock::new(),
+            ids: OnceLock::new(),
         }
     }
 
@@ -695,14 +710,18 @@ impl Memtable {
 }
 
 /// Estimates the memory that a batch uses in a memtable, in bytes: buffers, rows with spare capacity,
-/// duplicate tracking, streams and allocator overhead.
+/// duplicate tracking, the ID filter, streams and allocator overhead.
 pub fn memory_cost(size: BatchSize) -> usize {
     const STREAM_OVERHEAD_BYTES: usize = 256;
 
     let row_with_spare_capacity = size_of::<Row>() * 3 / 2;
     let duplicate_slot = size_of::<AtomicU32>();
     let rows = size.entries * (size_of::<EntryRef>() + row_with_spare_capacity + duplicate_slot);
-    let bytes = size.bytes + rows + size.streams * STREAM_OVERHEAD_BYTES + size_of::<BufferedBatch>();
+    let bytes = size.bytes
+        + EntriesFilter::memory_bytes(size.bytes)
+        + rows
+        + size.streams * STREAM_OVERHEAD_BYTES
+        + size_of::<BufferedBatch>();
 
     let allocator_overhead = bytes / 16;
     bytes + allocator_overhead

@@ -8,6 +8,7 @@ mod flushed;
 mod logs;
 mod merge;
 mod metric;
+mod prefilter;
 pub(crate) mod removals;
 mod sources;
 mod stored;
@@ -42,6 +43,7 @@ struct ScanBudget<'a> {
 
 impl ScanBudget<'_> {
     /// Adds a scanned line to `stats`. Fails if the scan exceeds its byte limit or was cancelled.
+    #[inline]
     fn charge(&self, stats: &mut QueryStats, line: &[u8], metadata: LabelsRef<'_>) -> Result<()> {
         stats.head_lines += 1;
         stats.head_bytes += line.len() as u64;

@@ -188,8 +188,9 @@ fn overdue<'a>(
 /// a monitor or a retry. After the end of the training, such lines may be its upload.
 fn last_before_chatter<'a>(timeline: &Timeline<'a>) -> Option<&'a Event<'a>> {
     let step = timeline.last_progress().filter(|step| timeline.source(step).trained.is_some())?;
-    let may_be_chatter =
-        |event: &&Event<'_>| event.is_routine() || (event.fault().is_some() && !event.is_at_least(Severity::Caught));
+    let may_be_chatter = |event: &&Event<'_>| {
+        event.is_routine() || (event.fault().is_some() && !event.is_at_least(Severity::Caught))
+    };
     let lines = timeline.events.iter().filter(may_be_chatter).filter(|event| event.progress.is_none());
     let (earlier, later): (Vec<_>, Vec<_>) = lines.partition(|event| event.index < step.index);
     if later.len() < MIN_REPETITIONS || later.last()?.since(step) < MIN_RHYTHM_TIME {

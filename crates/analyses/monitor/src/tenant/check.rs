@@ -317,8 +317,13 @@ impl Check<'_> {
     /// Returns from when on the run can be believed to be in `phase`.
     fn settled_at(&self, phase: Phase) -> Timestamp {
         let description = &self.examination.description;
-        let time =
-            self.tracker.settled_at(description, phase, self.has_peers, self.tenant.context.interval, self.now);
+        let time = self.tracker.settled_at(
+            description,
+            phase,
+            self.has_peers,
+            self.tenant.context.interval,
+            self.now,
+        );
         if matches!(phase.status, Status::Stalled | Status::Lost) {
             time.max(self.caught_up_at())
         } else {

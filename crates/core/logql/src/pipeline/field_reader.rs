@@ -9,7 +9,7 @@
 //! answer `json label="a.b"`.
 
 use rustc_hash::FxHashMap;
-use skald_model::line_fields::{Field, PATH_TERMINATOR};
+use skald_model::line_fields::{Field, PATH_TERMINATOR, SpanUse, ValueSpan};
 use skald_model::{FieldReader, FieldReaderFactory, FieldValues, LineFormat, StringInterner};
 
 use super::extract::{LabelSink, Stop};
@@ -111,6 +111,13 @@ struct FieldSink<'a> {
     is_json: bool,
     /// Cleared if the fields cannot stand in for the line, which is then reported as unparsed.
     can_replace_line: bool,
+    spans: Option<Spans<'a>>,
+}
+
+/// Collects the [`ValueSpan`]s of a line.
+struct Spans<'a> {
+    line: &'a [u8],
+    found: &'a mut Vec<ValueSpan>,
 }
 
 impl FieldReader for ParserFieldReader {
@@ -124,8 +131,9 @@ impl FieldReader for ParserFieldReader {
 
         self.table.line += 1;
         let ParserKeys { cache, keys } = if is_json { &mut self.json } else { &mut self.logfmt };
-        let sink = FieldSink { table: &mut self.table, keys, values, is_json, can_replace_line: true };
-        if !sink.try_parse(line, cache) {
+        let sink =
+            FieldSink { table: &mut self.table, keys, values, is_json, can_replace_line: true, spans: None };
+        if sink.try_parse(line, cache) != Some(true) {
             values.clear();
             return if is_json { LineFormat::Unknown } else { LineFormat::UnparsedText };
         }
@@ -137,6 +145,35 @@ impl FieldReader for ParserFieldReader {
         } else {
             LineFormat::Json
         }
+    }
+
+    fn value_spans(&mut self, line: &[u8]) -> Option<Vec<ValueSpan>> {
+        object_start(line)?;
+        // Whether `logfmt` finds a pair depends on whether an escape is valid, and that on the digits in it.
+        if line.contains(&b'=') && line.contains(&b'\\') {
+            return None;
+        }
+
+        self.table.line += 1;
+        let mut found = Vec::new();
+        let sink = FieldSink {
+            table: &mut self.table,
+            keys: &mut self.json.keys,
+            values: &mut FieldValues::default(),
+            is_json: true,
+            can_replace_line: true,
+            spans: Some(Spans { line, found: &mut found }),
+        };
+        if !sink.try_parse(line, &mut self.json.cache)? {
+            for span in &mut found {
+                span.usage = SpanUse::Ignored;
+            }
+        }
+        Some(found)
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.json.keys.cached_bytes >= MAX_KEY_BYTES
     }
 
     fn fields(&self) -> &[Field] {
@@ -168,18 +205,41 @@ fn has_logfmt_pair(line: &[u8]) -> bool {
 }
 
 impl FieldSink<'_> {
-    /// Collects the fields of `line`. Returns `false` if they cannot stand in for it.
+    /// Collects the fields of `line`. Returns whether they can stand in for it, or `None` if it was not parsed to its end.
     #[inline]
-    fn try_parse(mut self, line: &[u8], cache: &mut ParserCache) -> bool {
+    fn try_parse(mut self, line: &[u8], cache: &mut ParserCache) -> Option<bool> {
         if self.keys.cached_bytes >= MAX_KEY_BYTES {
-            return false;
+            return None;
         }
         let result = if self.is_json {
             parse_json(line, &mut self, cache)
         } else {
             parse_logfmt(&mut Scanner::new(line), LogfmtFlags::default(), &mut self, cache)
         };
-        result.is_ok() && self.can_replace_line
+        result.is_ok().then_some(self.can_replace_line)
+    }
+}
+
+impl Spans<'_> {
+    fn add(&mut self, kind: Kind, text: &[u8]) {
+        if let Some(start) = text.first().and_then(|first| self.line.element_offset(first))
+            && matches!(kind, Kind::String | Kind::Number | Kind::Array)
+        {
+            let range = start..start + text.len();
+            self.found.push(ValueSpan { range, is_number: kind == Kind::Number, usage: SpanUse::Ignored });
+        } else {
+            // It has no digits.
+            let end = self.found.last().map_or(0, |last| last.range.end);
+            self.found.push(ValueSpan { range: end..end, is_number: false, usage: SpanUse::Ignored });
+        }
+    }
+
+    /// Notes that the last span yields the `value` of `field`.
+    fn set(&mut self, field: u32, value: &[u8]) {
+        if let Some(span) = self.found.last_mut() {
+            let is_verbatim = std::ptr::eq(&self.line[span.range.clone()], value);
+            span.usage = if is_verbatim { SpanUse::Verbatim(field) } else { SpanUse::Decoded };
+        }
     }
 }
 
@@ -237,6 +297,10 @@ impl LabelSink for FieldSink<'_> {
 
     #[inline]
     fn inspect_json_value(&mut self, key: Option<NameId>, kind: Kind, text: &[u8]) {
+        if let Some(spans) = &mut self.spans {
+            spans.add(kind, text);
+        }
+
         // A query skips an object that it does not need by counting braces, whereas this reader parses every
         // object. A stray quote or brace in a malformed number or array would make the two disagree about
         // where the object ends, so such a line is reported as unparsed.
@@ -297,7 +361,10 @@ impl LabelSink for FieldSink<'_> {
 
     #[inline]
     fn set(&mut self, field: NameId, value: &[u8]) -> Result<(), Stop> {
-        self.values.push(field, value);
+        match &mut self.spans {
+            Some(spans) => spans.set(field, value),
+            None => self.values.push(field, value),
+        }
         Ok(())
     }
 

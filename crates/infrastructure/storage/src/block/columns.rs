@@ -22,6 +22,9 @@ mod build;
 mod check;
 mod chunk;
 mod exposed;
+mod fields;
+mod layout;
+mod values;
 
 use std::ops::Range;
 use std::sync::OnceLock;

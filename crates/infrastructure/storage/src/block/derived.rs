@@ -22,6 +22,7 @@ use skald_model::time::SECOND;
 use skald_model::varint::{put_varint, take_varint};
 use skald_model::{Timestamp, line_template};
 
+pub(crate) use self::templates::PageTemplates;
 use self::templates::TemplatesBuilder;
 use self::times::TimesBuilder;
 use super::error::{Error, Result, corrupt};
@@ -174,8 +175,9 @@ impl DerivedBuilder {
         self.times.push(timestamp);
     }
 
-    pub(crate) fn add_lines(&mut self, page: &PageText<'_>) {
-        self.templates.add_page(page);
+    /// Returns their templates, unless the row group has too many.
+    pub(crate) fn add_lines(&mut self, page: &PageText<'_>) -> Option<PageTemplates<'_>> {
+        self.templates.add_page(page)
     }
 
     /// Finishes the row group, and returns the pages that must follow it.

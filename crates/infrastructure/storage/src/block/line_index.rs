@@ -27,6 +27,7 @@ use bytes::Bytes;
 use skald_model::{Hazard, Step};
 
 pub(crate) use ids::blocks::{BlockFilter, FilterMatrices, FilterShape, Matrix};
+pub use ids::entries::{EntriesFilter, IdSearch};
 use keys::Literal;
 pub use keys::{LineIndexKeys, LineSearch, PageProbe};
 pub(crate) use metadata_text::MetadataText;
@@ -81,15 +82,22 @@ pub(crate) struct PageText<'a> {
     pub(crate) lengths: &'a [u32],
     /// The character classes of `lines`.
     pub(crate) masks: &'a PageMasks,
+    /// If it is known, a mask of the bytes of `lines` that suffices to find the start of each distinct word.
+    pub(crate) word_starts: Option<&'a [u64]>,
     /// The structured metadata values of the page's rows, each followed by a space.
     pub(crate) metadata: &'a [u8],
 }
 
-impl PageText<'_> {
-    fn has_hazard(&self, hazard: Hazard) -> bool {
+impl<'a> PageText<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut rest = self.lines;
-        let mut lines = self.lengths.iter().filter_map(|length| rest.split_off(..*length as usize));
-        hazard.may_occur_in(self.lines) && lines.any(|line| hazard.occurs_in(line))
+        self.lengths.iter().filter_map(move |length| rest.split_off(..*length as usize))
+    }
+
+    fn has_hazard(&self, hazard: Hazard) -> bool {
+        !self.masks.is_plain()
+            && hazard.may_occur_in(self.lines)
+            && self.iter().any(|line| hazard.occurs_in(line))
     }
 
     /// Scales a budget of `bytes` per 256 KiB of lines to the size of this page, by a factor between 1 and 4.

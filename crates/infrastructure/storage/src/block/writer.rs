@@ -313,7 +313,7 @@ impl<W: Write> BlockWriter<W> {
         check_limit("row count", self.rows + 1, MAX_BLOCK_ROWS)?;
 
         stream.totals.add_row(timestamp, line, metadata, hash);
-        let unslotted = self.columns.add_row(line, metadata);
+        let unslotted = self.columns.add_metadata(metadata);
         self.fixed.add_row(timestamp, &stream.labels, stream.id, unslotted, &mut self.compressor)?;
         self.roll_up_row(timestamp, line, metadata);
         self.derived.add_timestamp(timestamp);
@@ -497,16 +497,20 @@ impl<W: Write> BlockWriter<W> {
         }
 
         self.masks.fill(self.lines.data(), self.lines.lengths());
-        let page = PageText {
+        let mut page = PageText {
             lines: self.lines.data(),
             lengths: self.lines.lengths(),
             masks: &self.masks,
+            word_starts: None,
             metadata: self.page_metadata.as_bytes(),
         };
+        // What the lines of a template have in common is derived from one of them.
+        let templates = self.derived.add_lines(&page);
+        page.word_starts = templates.as_ref().map(|templates| templates.word_starts);
         for index in &mut self.line_indexes {
             index.add_page(&page);
         }
-        self.derived.add_lines(&page);
+        self.columns.add_fields(&page, templates.as_ref());
 
         self.page_metadata.clear();
         self.fixed.flush_metadata(&mut self.compressor)?;

@@ -19,8 +19,9 @@ use skald_runtime::pool::Cancellation;
 use tokio::time::Instant;
 
 use super::merge::Merge;
+use super::prefilter::Prefilter;
 use super::removals;
-use super::sources::{BodyPrefilter, Source, Sources};
+use super::sources::{Source, Sources};
 use super::{ScanBudget, record_step};
 use crate::memtable::Memtable;
 use crate::wal::Lsn;
@@ -52,7 +53,12 @@ pub(crate) fn query_logs(
     }
 
     let mut stats = QueryStats { ingesters: 1, streams: sources.stream_count, ..QueryStats::default() };
-    let mut prefilter = BodyPrefilter::new(memtables, &query.predicate, &sources);
+    let mut prefilter = Prefilter::new(memtables, &query.predicate, &query.required_values, &sources);
+    if prefilter.rules_out_all() {
+        record_step(&mut stats, started);
+        return Ok(LogResult { entries: Vec::new(), stats });
+    }
+
     let mut older_copies = OlderCopies::default();
     let mut stages = Stages::new(query);
     stages.set_bounds(reservation.bounds(), cancellation);

@@ -18,8 +18,9 @@ use skald_runtime::pool::Cancellation;
 use tokio::time::Instant;
 
 use super::merge::Merge;
+use super::prefilter::Prefilter;
 use super::removals;
-use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
+use super::sources::{Deduplicator, Source, Sources};
 use super::{ScanBudget, record_step};
 use crate::memtable::{Memtable, Row};
 
@@ -36,11 +37,18 @@ struct MetricScan<'a> {
     budget: &'a ScanBudget<'a>,
 }
 
-/// Consecutive entries of one stream with equal metadata. They belong to one series if the query reads no line.
-struct Run<'a> {
-    metadata: LabelsRef<'a>,
-    /// The timestamp of each, and what it adds.
-    values: Vec<(Timestamp, u64)>,
+/// Feeds entries to an observer, and reserves the memory that it takes.
+struct Aggregator<'a, 'r> {
+    observer: RangeObserver,
+    reserve: &'r mut dyn FnMut(usize) -> Result<()>,
+    reserved_bytes: usize,
+    /// Whether the query reads no line, so that the entries of a run belong to one series.
+    adds_up: bool,
+    needs_line_length: bool,
+    /// The metadata of the *run*: the latest consecutive entries that agree in it, which are yet to be observed.
+    run_metadata: LabelsRef<'a>,
+    /// The timestamp of each of those, and what it adds.
+    run: Vec<(Timestamp, u64)>,
 }
 
 /// Runs a metric task over `memtables`, which must be ordered oldest first. The memory of the partial
@@ -102,23 +110,30 @@ fn aggregate(
 
     let mut observer = leaf.observer(steps)?;
     observer.set_bounds(bounds, budget.cancellation);
-    let mut reserved = 0;
-    let mut grow = |observer: &RangeObserver| {
-        if observer.memory_bytes() <= reserved {
-            return Ok(());
-        }
-        reserved = observer.memory_bytes() + RESERVATION_STEP_BYTES;
-        reserve(reserved)
+    let mut aggregator = Aggregator {
+        observer,
+        reserve,
+        reserved_bytes: 0,
+        adds_up: leaf.is_line_independent(),
+        needs_line_length: leaf.needs_line_length(),
+        run_metadata: LabelsRef::EMPTY,
+        run: Vec::new(),
     };
-    let mut prefilter = BodyPrefilter::new(memtables, &leaf.predicate, &sources);
+    let mut prefilter = Prefilter::new(memtables, &leaf.predicate, &leaf.required_values, &sources);
+    let candidates = if prefilter.rules_out_all() { &[][..] } else { &sources.list };
 
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
-    let adds_up = leaf.is_line_independent();
-    let needs_line_length = leaf.needs_line_length();
-    let mut run = Run { metadata: LabelsRef::EMPTY, values: Vec::new() };
+    let takes_all_rows =
+        leaf.predicate.is_trivial() && leaf.required_values.is_empty() && memory_source.exclude.is_empty();
     // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
     // The sources of one stream are adjacent and have the same `ordinal`.
-    for stream_sources in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
+    for stream_sources in candidates.chunk_by(|a, b| a.ordinal == b.ordinal) {
+        let labels = &stream_sources[0].stream.labels;
+        if takes_all_rows && stream_sources[0].is_plain() {
+            add_all_rows(scan, &stream_sources[0], &mut aggregator, stats)?;
+            continue;
+        }
+
         let mut dedup = Deduplicator::default();
         let cursors = stream_sources.iter().map(Source::cursor).collect();
         let mut merge = Merge::new(cursors, Direction::Forward);
@@ -144,40 +159,81 @@ fn aggregate(
             }
 
             stats.post_filter_lines += 1;
-            if !adds_up {
-                observer.observe(row.timestamp, line, &source.stream.labels, metadata)?;
-                grow(&observer)?;
-                continue;
-            }
-            if !run.continues_with(metadata) {
-                run.observe(&mut observer, &source.stream.labels)?;
-                run.metadata = metadata;
-                grow(&observer)?;
-            }
-            run.values.push((row.timestamp, if needs_line_length { line.len() as u64 } else { 1 }));
+            aggregator.add(labels, row.timestamp, line, metadata)?;
         }
-        run.observe(&mut observer, &stream_sources[0].stream.labels)?;
-        grow(&observer)?;
+        aggregator.end_run(labels)?;
     }
 
     // The partial aggregate and its encoding are in memory at the same time.
-    reserve(2 * observer.memory_bytes())?;
-    Ok(observer.finish().encode())
+    (aggregator.reserve)(2 * aggregator.observer.memory_bytes())?;
+    Ok(aggregator.observer.finish().encode())
 }
 
-impl Run<'_> {
-    #[inline]
-    fn continues_with(&self, metadata: LabelsRef<'_>) -> bool {
-        let own = self.metadata.packed();
-        self.values.len() < MAX_RUN_ENTRIES
-            && (std::ptr::eq(own, metadata.packed()) || own == metadata.packed())
+/// Adds the rows of a [plain](Source::is_plain) source, which need no merge and no checks.
+fn add_all_rows<'a>(
+    scan: MetricScan<'a>,
+    source: &Source<'a>,
+    aggregator: &mut Aggregator<'a, '_>,
+    stats: &mut QueryStats,
+) -> Result<()> {
+    let batches = scan.memtables[source.memtable].batches();
+    for rows in source.rows().chunk_by(|a, b| a.batch == b.batch) {
+        let buffered = batches.get(rows[0].batch);
+        if scan.memory_source.read_lsn.is_some_and(|read_lsn| buffered.lsn > read_lsn) {
+            continue;
+        }
+
+        let entries = &buffered.batch.entries;
+        for row in rows {
+            let entry = &entries.refs[row.entry as usize];
+            let line = entries.line(entry);
+            let metadata = entries.metadata(entry);
+            scan.budget.charge(stats, line, metadata)?;
+            aggregator.add(&source.stream.labels, row.timestamp, line, metadata)?;
+        }
+        stats.post_filter_lines += rows.len() as u64;
+    }
+    aggregator.end_run(&source.stream.labels)
+}
+
+impl<'a> Aggregator<'a, '_> {
+    /// Adds an entry. [`Self::end_run`] must follow the last one of each `stream`.
+    #[inline(always)]
+    fn add(
+        &mut self,
+        stream: &Labels,
+        timestamp: Timestamp,
+        line: &[u8],
+        metadata: LabelsRef<'a>,
+    ) -> Result<()> {
+        if !self.adds_up {
+            self.observer.observe(timestamp, line, stream, metadata)?;
+            return self.grow();
+        }
+
+        let packed = self.run_metadata.packed();
+        let is_same = std::ptr::eq(packed, metadata.packed()) || packed == metadata.packed();
+        if !is_same || self.run.len() == MAX_RUN_ENTRIES {
+            self.end_run(stream)?;
+        }
+        self.run_metadata = metadata;
+        self.run.push((timestamp, if self.needs_line_length { line.len() as u64 } else { 1 }));
+        Ok(())
     }
 
-    fn observe(&mut self, observer: &mut RangeObserver, stream: &Labels) -> Result<()> {
-        if self.values.is_empty() {
+    fn end_run(&mut self, stream: &Labels) -> Result<()> {
+        if !self.run.is_empty() {
+            self.observer.observe_sums(stream, self.run_metadata, self.run.drain(..))?;
+        }
+        self.grow()
+    }
+
+    fn grow(&mut self) -> Result<()> {
+        if self.observer.memory_bytes() <= self.reserved_bytes {
             return Ok(());
         }
-        observer.observe_sums(stream, self.metadata, self.values.drain(..))
+        self.reserved_bytes = self.observer.memory_bytes() + RESERVATION_STEP_BYTES;
+        (self.reserve)(self.reserved_bytes)
     }
 }
 

@@ -1,23 +1,17 @@
-//! Row selection for in-memory queries: stream matching, batch pruning and deduplication.
+//! Row selection for in-memory queries: stream matching and deduplication.
 //!
-//! The *body* of a batch is one buffer with all of its lines. A row points to one entry of a batch.
+//! A row points to one entry of a batch.
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
-use skald_model::{
-    ClauseSearch, EntryHash, LinePredicate, Selector, StreamId, TimeRange, Timestamp, Verdict,
-};
+use skald_model::{EntryHash, Selector, StreamId, TimeRange, Timestamp, Verdict};
 use skald_removal::{DeleteFilter, RemovalRules, RowRules};
 
 use super::merge::Cursor;
 use super::removals::{is_retained, stream_verdict};
 use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
-
-/// [`BodyPrefilter`] searches entire push bodies, so it runs only if the query selects at least one in this
-/// many rows.
-const PREFILTER_RATIO: u64 = 8;
 
 /// The streams that a query scans, with one [`Source`] per stream and memtable.
 pub(super) struct Sources<'a> {
@@ -42,6 +36,16 @@ pub(super) struct Source<'a> {
 impl<'a> Source<'a> {
     pub(super) fn cursor(&self) -> Cursor<'a> {
         Cursor::new(&self.stream.rows, self.rows.clone())
+    }
+
+    /// Returns the selected rows, oldest first.
+    pub(super) fn rows(&self) -> &'a [Row] {
+        &self.stream.rows[self.rows.clone()]
+    }
+
+    /// Returns `true` if each selected row is retained, and no other memtable has a copy of it.
+    pub(super) fn is_plain(&self) -> bool {
+        self.rules.is_none() && !self.spans_memtables
     }
 
     /// Returns `true` unless a delete request or retention removes `row`; see [`is_retained`].
@@ -136,45 +140,5 @@ impl Deduplicator {
             self.seen.clear();
         }
         self.seen.insert(identity)
-    }
-}
-
-/// Prunes batches whose body does not contain the literals that the line filters require. Each body is
-/// searched once, when the query reaches its first row.
-pub(super) struct BodyPrefilter<'a> {
-    memtables: &'a [Arc<Memtable>],
-    /// A matching line contains at least one literal of each clause. Empty if the prefilter is off.
-    search: Option<ClauseSearch>,
-    /// Cached search results, indexed by memtable and batch.
-    cache: Vec<Vec<Option<bool>>>,
-}
-
-impl<'a> BodyPrefilter<'a> {
-    pub(super) fn new(
-        memtables: &'a [Arc<Memtable>],
-        predicate: &'a LinePredicate,
-        sources: &Sources<'_>,
-    ) -> Self {
-        let selected_rows: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
-        // The bodies also have the lines of the streams and pushes that a memtable hides from this query.
-        let batches = memtables.iter().flat_map(|memtable| memtable.batches().iter());
-        let total_rows: u64 = batches.map(|buffered| buffered.batch.entries.refs.len() as u64).sum();
-        let is_worthwhile = selected_rows * PREFILTER_RATIO >= total_rows;
-
-        let search = if is_worthwhile { ClauseSearch::new(&predicate.clauses()) } else { None };
-        let cache = if search.is_none() {
-            Vec::new()
-        } else {
-            memtables.iter().map(|s| vec![None; s.batches().len()]).collect()
-        };
-        Self { memtables, search, cache }
-    }
-
-    pub(super) fn may_match(&mut self, memtable: usize, row: &Row) -> bool {
-        let Self { memtables, search: Some(search), cache } = self else { return true };
-        *cache[memtable][row.batch as usize].get_or_insert_with(|| {
-            let body = &memtables[memtable].batches().get(row.batch).batch.entries.body;
-            search.may_match(body)
-        })
     }
 }

@@ -24,7 +24,9 @@ use skald_runtime::pool::Cancellation;
 fn memtable(lsn: u64, streams: &[(&str, &[TestEntry<'_>])]) -> Arc<Memtable> {
     let reservation = MemoryBudget::new(1 << 20).try_reserve(64).unwrap();
     let mut memtable = Memtable::default();
-    memtable.insert(BufferedBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation));
+    let buffered = BufferedBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation);
+    buffered.index();
+    memtable.insert(buffered);
     Arc::new(memtable)
 }
 
@@ -456,4 +458,44 @@ fn computes_exact_volumes() {
         StepVolume { step: 2, chunks: 1, entries: 1, bytes: 1, ..StepVolume::default() },
     ];
     assert_eq!(stepped[0].steps, steps);
+}
+
+#[test]
+fn an_id_is_searched_only_in_the_pushes_that_may_have_it() {
+    const ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let line = format!("trace={ID}");
+    let memtables = [
+        memtable(1, &[("a", &[(1, &line, "")])]),
+        memtable(2, &[("b", &[(2, "in metadata", ID)])]),
+        memtable(3, &[("c", &[(3, "trace=0af7651916cd43dd8448eb211c80319c", "")])]),
+        memtable(4, &[(ID, &[(4, "in a label", "")])]),
+    ];
+    for (query, times, scanned) in [
+        (format!(r#"{{app=~".+"}} |= "{ID}""#), vec![1], 1),
+        (format!(r#"{{app=~"."}} | k="{ID}""#), vec![2], 2),
+        (format!(r#"{{app=~"."}} |= anywhere("{ID}")"#), vec![1, 2], 2),
+        (format!(r#"{{app=~".+"}} |= anywhere("{ID}")"#), vec![1, 2, 4], 4),
+        (r#"{app=~".+"} | logfmt | trace="00112233445566778899aabbccddeeff""#.to_owned(), vec![], 0),
+    ] {
+        let result = run(&memtables, &task(&query, Direction::Forward, 10)).unwrap();
+        let found = Vec::from_iter(result.entries.iter().map(|entry| entry.timestamp));
+        assert_eq!((found, result.stats.head_lines), (times, scanned), "{query}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn the_id_filter_hides_no_part_of_any_line(
+        lines in proptest::collection::vec("([0-9a-fx]{1,45}[ -]?){1,4}", 1..6),
+        pick in any::<[proptest::sample::Index; 3]>(),
+    ) {
+        let line = pick[0].get(&lines);
+        let start = pick[1].index(line.len());
+        let part = &line[start..=start + pick[2].index(line.len() - start)];
+
+        let entries = Vec::from_iter(lines.iter().zip(1..).map(|(line, time)| (time, line.as_str(), "")));
+        let query = format!(r#"{{app="a"}} |= "{part}""#);
+        let result = run(&[memtable(1, &[("a", &entries)])], &task(&query, Direction::Forward, 10)).unwrap();
+        prop_assert_eq!(result.entries.len(), lines.iter().filter(|line| line.contains(part)).count());
+    }
 }

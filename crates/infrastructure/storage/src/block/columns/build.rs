@@ -8,20 +8,21 @@
 //!   directory still lists its name, but its values are not stored.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::labels::pack_pair_bytes;
 use skald_model::varint::{put_length_prefixed, put_varint};
-use skald_model::{
-    ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, PREFETCH_BATCH, StringInterner,
-};
+use skald_model::{ColumnSource, FieldReaderFactory, LabelsRef, StringInterner};
 
-use super::chunk::{self, EncodedChunk};
+use super::chunk::EncodedChunk;
 use super::exposed::ExposedColumns;
+use super::fields::FieldsBuilder;
+use super::values::ColumnBuilder;
 use super::{ColumnDirectory, ENTRY_KINDS, METADATA_SLOTS, RowGroupColumns, Storage};
+use crate::block::derived::PageTemplates;
 use crate::block::error::Result;
 use crate::block::footer::RowGroupMeta;
+use crate::block::line_index::PageText;
 use crate::block::page::{Compressor, put_compressed};
 use crate::block::row_group_parts::RowGroupPartsBuilder;
 
@@ -36,20 +37,6 @@ const MAX_COLUMNS: usize = 128;
 const COLUMN_COST_BYTES: usize = 2048;
 /// Maximum number of structured metadata names listed per row group and per block.
 const MAX_METADATA_NAMES: usize = 256;
-/// Memory budget for all dictionaries of a row group.
-const MAX_DICTIONARY_BYTES: usize = 16 << 20;
-/// Estimated memory per dictionary value, in addition to its bytes.
-const VALUE_OVERHEAD_BYTES: usize = 56;
-/// A dictionary with this many values tends to miss the CPU cache, so further values are looked up in batches.
-const MIN_BATCHED_VALUES: usize = 1024;
-/// Longer values are looked up at once, because a batch does not count toward [`MAX_DICTIONARY_BYTES`].
-const MAX_BATCHED_VALUE_BYTES: usize = 256;
-/// Mostly distinct values of this average length are IDs, timestamps or messages. Their column would be as large
-/// as their share of the lines, so it is abandoned early.
-const ID_LIKE_VALUE_BYTES: usize = 16;
-/// A column is considered to be ID-like only once it has this many distinct values, or [`MIN_ID_LIKE_BYTES`] of them.
-const MIN_ID_LIKE_VALUES: usize = 512;
-const MIN_ID_LIKE_BYTES: usize = 256 << 10;
 /// Dictionary indices have 16 bits.
 pub(crate) const MAX_ROW_GROUP_ROWS: usize = 1 << 16;
 /// A row group ends at this decompressed size of its slots, because a reader of any of its rows holds them all.
@@ -74,7 +61,7 @@ pub struct FieldOptions {
 
 impl FieldOptions {
     /// Returns the rank of a preferred or retained field. Lower ranks are selected first.
-    fn priority(&self, name: &str) -> Option<usize> {
+    pub(super) fn priority(&self, name: &str) -> Option<usize> {
         self.preferred.iter().chain(self.retained.iter()).position(|field| field == name)
     }
 }
@@ -84,7 +71,6 @@ impl FieldOptions {
 pub(crate) struct ColumnsBuilder {
     options: Option<FieldOptions>,
     group: RowGroupBuilder,
-    values: FieldValues,
     /// The packed structured metadata of the current row that has no slot.
     unslotted: Vec<u8>,
     /// The structured metadata names of the finished row groups.
@@ -109,43 +95,16 @@ struct RowGroupBuilder {
     has_unlisted_metadata: bool,
     /// The metadata name at each position of the previous row. Saves a hash lookup if the names repeat.
     metadata_order: Vec<u32>,
-    reader: Option<Box<dyn FieldReader>>,
-    formats: ColumnBuilder,
-    /// Indexed like [`FieldReader::fields`].
-    fields: Vec<ColumnBuilder>,
+    fields: Option<FieldsBuilder>,
     dictionary_bytes: usize,
 }
 
-/// Dictionary-encodes the values of one column.
-#[derive(Default)]
-struct ColumnBuilder {
-    dictionary: StringInterner,
-    value_bytes: usize,
-    /// The dictionary index of each non-null value.
-    indices: Vec<u16>,
-    /// The values that follow those of `indices`.
-    pending: PendingValues,
-    /// One bit per row, set if it has a value. Trailing nulls are omitted.
-    validity: Vec<u64>,
-    priority: Option<usize>,
-    storage: Storage,
-    is_abandoned: bool,
-}
-
-/// Values that await their lookup in a dictionary.
-#[derive(Default)]
-struct PendingValues {
-    /// The concatenated values.
-    bytes: Vec<u8>,
-    ranges: Vec<Range<usize>>,
-}
-
 /// A metadata name or field of the finished row group, which gets a column if it fits the budget.
-struct Candidate {
-    source: ColumnSource,
-    name: String,
-    keys: Option<String>,
-    builder: ColumnBuilder,
+pub(super) struct Candidate {
+    pub(super) source: ColumnSource,
+    pub(super) name: String,
+    pub(super) keys: Option<String>,
+    pub(super) builder: ColumnBuilder,
 }
 
 impl ColumnsBuilder {
@@ -155,7 +114,7 @@ impl ColumnsBuilder {
     }
 
     /// Adds a row. Returns the part of `metadata` that no slot stores, which belongs in the map.
-    pub(crate) fn add_row(&mut self, line: &[u8], metadata: LabelsRef<'_>) -> LabelsRef<'_> {
+    pub(crate) fn add_metadata(&mut self, metadata: LabelsRef<'_>) -> LabelsRef<'_> {
         debug_assert!(
             metadata.iter_bytes().is_sorted_by(|a, b| a.0 < b.0),
             "readers restore the order by name"
@@ -163,11 +122,15 @@ impl ColumnsBuilder {
 
         self.unslotted.clear();
         self.group.add_metadata(metadata, &mut self.unslotted);
-        if let Some(options) = &self.options {
-            self.group.add_fields(line, options, &mut self.values);
-        }
         self.group.rows += 1;
         LabelsRef::from_trusted(&self.unslotted)
+    }
+
+    /// Adds the fields of the rows that were added since the last page.
+    pub(crate) fn add_fields(&mut self, page: &PageText<'_>, templates: Option<&PageTemplates<'_>>) {
+        let Some(options) = &self.options else { return };
+        let fields = self.group.fields.get_or_insert_with(|| FieldsBuilder::new(options.clone()));
+        fields.add_page(page, templates, &mut self.group.dictionary_bytes);
     }
 
     /// Returns `true` if the row group must end, to bound the memory of its readers.
@@ -379,7 +342,7 @@ impl RowGroupBuilder {
             // The names of the slots are stored as one comma-separated string.
             let gets_slot = self.metadata.len() < METADATA_SLOTS && name.is_ascii() && !name.contains(&b',');
             let storage = if gets_slot { Storage::Slot } else { Storage::Copy };
-            self.metadata.push(ColumnBuilder { storage, ..ColumnBuilder::default() });
+            self.metadata.push(ColumnBuilder::for_metadata(storage));
         }
 
         self.metadata_order.resize(self.metadata_order.len().max(position + 1), id);
@@ -387,30 +350,8 @@ impl RowGroupBuilder {
         Some(id)
     }
 
-    fn add_fields(&mut self, line: &[u8], options: &FieldOptions, values: &mut FieldValues) {
-        let reader = self.reader.get_or_insert_with(options.readers.0);
-        let format = reader.read(line, values);
-        // The dictionary of formats is tiny, so it does not count toward `dictionary_bytes`.
-        self.formats.push(self.rows, &[format as u8], &mut 0);
-
-        // Create a column for each field that this line has introduced.
-        for field in &reader.fields()[self.fields.len()..] {
-            let priority = options.priority(&field.name);
-            let is_abandoned = options.excluded.contains(&field.name);
-            self.fields.push(ColumnBuilder { priority, is_abandoned, ..ColumnBuilder::default() });
-        }
-
-        for (field, value) in values.iter() {
-            let column = &mut self.fields[field as usize];
-            column.push(self.rows, value, &mut self.dictionary_bytes);
-            if column.is_abandoned {
-                reader.skip(field);
-            }
-        }
-    }
-
     fn into_candidates(mut self) -> Vec<Candidate> {
-        for builder in self.metadata.iter_mut().chain(&mut self.fields) {
+        for builder in &mut self.metadata {
             builder.intern_pending(&mut self.dictionary_bytes);
         }
 
@@ -420,138 +361,9 @@ impl RowGroupBuilder {
             candidates.push(Candidate { source: ColumnSource::Metadata, name, keys: None, builder });
         }
 
-        let Some(reader) = self.reader else { return candidates };
-        candidates.push(Candidate {
-            source: ColumnSource::Format,
-            name: String::new(),
-            keys: reader.overwriting_keys().map(|keys| keys.join(",")),
-            builder: self.formats,
-        });
-
-        for (builder, field) in self.fields.into_iter().zip(reader.fields()) {
-            // A field without values is normally left out, which tells queries that it is null. It is listed
-            // if it has no `json_path`, as happens once it has held an object or an array: a query that looks
-            // it up by path may find a value, and must therefore read the lines.
-            if builder.is_abandoned || !builder.indices.is_empty() || field.json_path.is_none() {
-                let name = field.name.clone();
-                let keys = field.json_path.clone();
-                candidates.push(Candidate { source: ColumnSource::Field, name, keys, builder });
-            }
+        if let Some(fields) = self.fields {
+            candidates.extend(fields.into_candidates(&mut self.dictionary_bytes));
         }
         candidates
-    }
-}
-
-impl ColumnBuilder {
-    /// Adds the value of `row`. `dictionary_bytes` tracks the memory of all dictionaries in the row group.
-    #[inline]
-    fn push(&mut self, row: usize, value: &[u8], dictionary_bytes: &mut usize) {
-        if self.is_abandoned {
-            return;
-        }
-
-        if self.validity.len() <= row / 64 {
-            self.validity.resize(row / 64 + 1, 0);
-        }
-        self.validity[row / 64] |= 1 << (row % 64);
-
-        if self.dictionary.len() < MIN_BATCHED_VALUES {
-            return self.intern(value, dictionary_bytes);
-        }
-        if value.len() > MAX_BATCHED_VALUE_BYTES {
-            // The pending values go first, to keep the indices in row order.
-            self.intern_pending(dictionary_bytes);
-            if !self.is_abandoned {
-                self.intern(value, dictionary_bytes);
-            }
-            return;
-        }
-
-        let PendingValues { bytes, ranges } = &mut self.pending;
-        ranges.push(bytes.len()..bytes.len() + value.len());
-        bytes.extend_from_slice(value);
-        if ranges.len() == PREFETCH_BATCH {
-            self.intern_pending(dictionary_bytes);
-        }
-    }
-
-    fn intern_pending(&mut self, dictionary_bytes: &mut usize) {
-        let PendingValues { mut bytes, mut ranges } = std::mem::take(&mut self.pending);
-        self.dictionary.prefetch(ranges.iter().map(|range| &bytes[range.clone()]));
-        for range in ranges.drain(..) {
-            self.intern(&bytes[range], dictionary_bytes);
-            if self.is_abandoned {
-                return;
-            }
-        }
-
-        bytes.clear();
-        self.pending = PendingValues { bytes, ranges };
-    }
-
-    /// Appends the dictionary index of `value`.
-    #[inline]
-    fn intern(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
-        let distinct = self.dictionary.len();
-        self.indices.push(self.dictionary.intern(value) as u16);
-        if self.dictionary.len() > distinct {
-            self.count_new_value(value, dictionary_bytes);
-        }
-    }
-
-    /// Accounts for a new dictionary value. If the dictionary no longer pays off, a slot becomes partial, and a copy
-    /// is abandoned.
-    fn count_new_value(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
-        self.value_bytes += value.len();
-        *dictionary_bytes += value.len() + VALUE_OVERHEAD_BYTES;
-
-        if self.storage != Storage::Copy {
-            if self.is_id_like() {
-                self.storage = Storage::PartialSlot;
-            }
-        } else if *dictionary_bytes > MAX_DICTIONARY_BYTES || (self.is_id_like() && self.priority.is_none()) {
-            *dictionary_bytes -= self.value_bytes + VALUE_OVERHEAD_BYTES * self.dictionary.len();
-            *self = Self { is_abandoned: true, ..Self::default() };
-        }
-    }
-
-    /// Returns `true` if more than three quarters of the values are distinct, and they are long.
-    fn is_id_like(&self) -> bool {
-        let distinct = self.dictionary.len();
-        (distinct > MIN_ID_LIKE_VALUES || self.value_bytes > MIN_ID_LIKE_BYTES)
-            && 4 * distinct > 3 * self.indices.len()
-            && self.value_bytes >= ID_LIKE_VALUE_BYTES * distinct
-    }
-
-    /// Estimates the size of the column as a [`PackedColumn`](super::PackedColumn): the distinct values with 8 bytes of
-    /// overhead each, and the bit-packed indices.
-    fn decompressed_bytes(&self) -> usize {
-        let width = self.dictionary.len().next_power_of_two().ilog2() as usize;
-        self.value_bytes + 8 * self.dictionary.len() + self.indices.len() * width / 8
-    }
-
-    /// Estimates the encoded size: one bit-packed index per change of value, plus the dictionary compressed to a quarter.
-    fn estimate_bytes(&self) -> usize {
-        let changes = self.indices.windows(2).filter(|pair| pair[0] != pair[1]).count();
-        changes * self.dictionary.len().max(1).ilog2() as usize / 8 + self.value_bytes / 4
-    }
-
-    /// Returns a likely lower bound on the encoded size, one byte per distinct value. Columns that cannot fit the
-    /// budget are thereby rejected without being encoded.
-    fn min_bytes(&self) -> usize {
-        self.dictionary.len()
-    }
-
-    /// Encodes the column chunk. Sorting the dictionary makes it compress well.
-    fn encode(&self, rows: usize, compressor: &mut Compressor) -> Result<EncodedChunk> {
-        let mut dictionary = Vec::new();
-        let mut new_indices = vec![0; self.dictionary.len()];
-        for (value, old) in self.dictionary.sorted() {
-            new_indices[old as usize] = dictionary.len() as u32;
-            dictionary.push(value);
-        }
-
-        let indices: Vec<u32> = self.indices.iter().map(|old| new_indices[usize::from(*old)]).collect();
-        chunk::write(&dictionary, rows, &self.validity, &indices, compressor)
     }
 }

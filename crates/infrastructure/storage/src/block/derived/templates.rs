@@ -37,6 +37,19 @@ pub(super) struct TemplatesBuilder {
     line_bytes: usize,
     indices: Vec<u16>,
     is_abandoned: bool,
+    pages: u32,
+    /// For each template, the number of the last page that has it, counted from 1.
+    last_pages: Vec<u32>,
+    word_starts: Vec<u64>,
+}
+
+/// The templates of the lines of one page.
+pub(crate) struct PageTemplates<'a> {
+    /// For each line, the index of its template. It holds for the whole row group.
+    pub(crate) indices: &'a [u16],
+    pub(crate) dictionary: &'a StringInterner,
+    /// See [`PageText::word_starts`].
+    pub(crate) word_starts: &'a [u64],
 }
 
 /// The two pages of the column.
@@ -47,43 +60,59 @@ pub(super) struct TemplatePages {
 }
 
 impl TemplatesBuilder {
-    pub(super) fn add_page(&mut self, page: &PageText<'_>) {
+    /// Returns `None` if the row group has too many templates.
+    pub(super) fn add_page(&mut self, page: &PageText<'_>) -> Option<PageTemplates<'_>> {
         self.line_bytes += page.lines.len();
         let max_bytes = MAX_DICTIONARY_BYTES.min(INITIAL_DICTIONARY_BYTES + self.line_bytes / MIN_TEXT_RATIO);
         let longest_line = page.lengths.iter().max().map_or(0, |len| *len as usize);
         // Lines are valid UTF-8. One that is not could have the byte of a wildcard.
         if self.is_abandoned
             || self.dictionary_bytes + longest_line > max_bytes
-            || memchr::memchr2(NUMBER.byte, HEX_ID.byte, page.lines).is_some()
+            || (!page.masks.is_plain() && memchr::memchr2(NUMBER.byte, HEX_ID.byte, page.lines).is_some())
         {
             *self = Self { is_abandoned: true, ..Self::default() };
-            return;
+            return None;
         }
 
         let masks = WildcardMasks::new(page);
+        // The lines of a template have the same words, apart from one that runs into an ID, as in `0xbeef1234`.
+        self.word_starts.clear();
+        self.word_starts.extend(masks.bytes_before_ids());
+        self.pages += 1;
+
+        let first_row = self.indices.len();
         let mut template = vec![0; longest_line + CHUNK_BYTES];
         let mut start = 0;
         for length in page.lengths {
             let line = start..start + *length as usize;
             start = line.end;
-            let len = masks.write_template(page.lines, line, &mut template);
+            let len = masks.write_template(page.lines, line.clone(), &mut template);
 
-            self.add_row(&template[..len]);
+            let index = self.find_or_add(&template[..len]);
+            self.indices.push(index);
+            if std::mem::replace(&mut self.last_pages[usize::from(index)], self.pages) != self.pages {
+                set_bits(&mut self.word_starts, line);
+            }
         }
+        let indices = &self.indices[first_row..];
+        Some(PageTemplates { indices, dictionary: &self.dictionary, word_starts: &self.word_starts })
     }
 
     #[inline]
-    fn add_row(&mut self, template: &[u8]) {
+    fn find_or_add(&mut self, template: &[u8]) -> u16 {
         // Programs often repeat a statement, and comparing is cheaper than hashing.
         if let Some(&previous) = self.indices.last()
             && self.dictionary.get(previous.into()) == template
         {
-            return self.indices.push(previous);
+            return previous;
         }
 
-        let distinct = self.dictionary.len();
-        self.indices.push(self.dictionary.intern(template) as u16);
-        self.dictionary_bytes += (self.dictionary.len() - distinct) * template.len();
+        let index = self.dictionary.intern(template);
+        if index as usize == self.last_pages.len() {
+            self.last_pages.push(0);
+            self.dictionary_bytes += template.len();
+        }
+        index as u16
     }
 
     /// Returns the column, if it pays.
@@ -153,13 +182,13 @@ impl<'a> WildcardMasks<'a> {
         masks
     }
 
-    fn mark_id(&mut self, mut id: Range<usize>) {
-        while !id.is_empty() {
-            let bit = id.start % CHUNK_BYTES;
-            let len = id.len().min(CHUNK_BYTES - bit);
-            self.ids[id.start / CHUNK_BYTES] |= low_bits(len) << bit;
-            id.start += len;
-        }
+    fn mark_id(&mut self, id: Range<usize>) {
+        set_bits(&mut self.ids, id);
+    }
+
+    /// Returns the mask of the bytes that directly precede an ID.
+    fn bytes_before_ids(&self) -> impl Iterator<Item = u64> {
+        self.ids.array_windows().map(|[own, next]| (own >> 1 | next << (CHUNK_BYTES - 1)) & !own)
     }
 
     /// Writes the template of a `line` of `lines` to `out`, which must be a chunk longer than the line. Returns its length.
@@ -202,6 +231,15 @@ fn is_uuid(page: &PageText<'_>, start: usize) -> bool {
     let has_groups = UUID_GROUPS[1..].iter().all(|group| text.get(group.start - 1) == Some(&b'-'))
         && UUID_GROUPS.into_iter().all(|group| text.get(group).is_some_and(is_hex));
     has_groups && !page.masks.continues_token(start + UUID_GROUPS[4].end)
+}
+
+fn set_bits(mask: &mut [u64], mut range: Range<usize>) {
+    while !range.is_empty() {
+        let bit = range.start % CHUNK_BYTES;
+        let len = range.len().min(CHUNK_BYTES - bit);
+        mask[range.start / CHUNK_BYTES] |= low_bits(len) << bit;
+        range.start += len;
+    }
 }
 
 /// Returns a mask of 1 to 64 bits.

@@ -50,6 +50,7 @@
 
 pub(super) mod blocks;
 mod build;
+pub(super) mod entries;
 pub(super) mod numbers;
 mod sampling;
 

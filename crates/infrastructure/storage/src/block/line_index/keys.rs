@@ -165,6 +165,10 @@ impl LineIndexKeys {
         })
     }
 
+    pub(super) fn clauses(&self) -> &[Vec<Literal>] {
+        &self.clauses
+    }
+
     pub(super) fn literals(&self) -> impl Iterator<Item = &Literal> {
         self.clauses.iter().flatten()
     }

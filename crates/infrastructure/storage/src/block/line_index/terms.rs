@@ -115,7 +115,7 @@ fn patterns(literal: &Literal) -> Vec<Pattern> {
     let mut masks = PageMasks::default();
     let mut patterns = Vec::new();
     masks.fill(text, &[]);
-    masks.for_each_term(text, |class, term| {
+    masks.for_each_term(text, None, |class, term| {
         if class.is_indexed(&text[term.clone()]) {
             patterns.push(Pattern::new(class, text, term));
         }

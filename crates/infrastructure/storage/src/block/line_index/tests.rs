@@ -30,6 +30,7 @@ fn add_page(builder: &mut dyn IndexBuilder, lines: &[String], metadata: &str) {
         lines: text.as_bytes(),
         lengths: &lengths,
         masks: &masks,
+        word_starts: None,
         metadata: metadata.as_bytes(),
     });
 }

@@ -18,7 +18,9 @@
 
 use std::ops::Range;
 
+use skald_model::ansi::ESCAPE;
 use skald_model::token;
+use wide::u8x16;
 
 /// Minimum length of an ID-like token, in bytes.
 pub(super) const MIN_ID_LEN: usize = 8;
@@ -52,6 +54,8 @@ pub(crate) struct PageMasks {
     continues_token: Vec<u64>,
     digits: Vec<u64>,
     continues_word: Vec<u64>,
+    is_plain: bool,
+    has_backslash: bool,
 }
 
 impl PageMasks {
@@ -70,6 +74,15 @@ impl PageMasks {
             }
             offset += *length as usize;
         }
+    }
+
+    /// Returns `true` if the page is ASCII without escape sequences, which spares it the searches for rarer bytes.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+
+    pub(super) fn has_backslash(&self) -> bool {
+        self.has_backslash
     }
 
     /// Returns the mask of the digits, which ends with a spare element.
@@ -126,9 +139,15 @@ impl PageMasks {
 
     /// Calls `visit` with the class and byte range of every term of `data`, from which the masks were filled.
     ///
-    /// A term may extend into an adjacent line. That is harmless, because a lookup matches parts of terms.
+    /// A term may extend into an adjacent line. That is harmless, because a lookup matches parts of terms. With a mask of
+    /// `word_starts`, words that start elsewhere are left out.
     #[inline]
-    pub(super) fn for_each_term(&self, data: &[u8], mut visit: impl FnMut(TermClass, Range<usize>)) {
+    pub(super) fn for_each_term(
+        &self,
+        data: &[u8],
+        word_starts: Option<&[u64]>,
+        mut visit: impl FnMut(TermClass, Range<usize>),
+    ) {
         // 1 if the previous 64-byte chunk ends with a digit.
         let mut digit_carry = 0;
         // The end of the last run of digits and dots that was examined, so that each run is reported once.
@@ -138,7 +157,7 @@ impl PageMasks {
             let next = pair[1];
 
             // A word starts at a clear bit that is followed by `MIN_TERM_LEN - 1` set bits.
-            let mut starts = !current;
+            let mut starts = !current & word_starts.map_or(u64::MAX, |mask| mask[i]);
             for n in 1..MIN_TERM_LEN {
                 starts &= (current >> n) | (next << (64 - n));
             }
@@ -188,18 +207,22 @@ impl PageMasks {
         if !rest.is_empty() {
             let mut last = [0; 64];
             last[..rest.len()].copy_from_slice(rest);
-            self.push_chunk(&last, previous);
+            previous = self.push_chunk(&last, previous);
         }
 
+        self.is_plain = previous.special.to_bitmask() == 0;
+        self.has_backslash = previous.backslashes.to_bitmask() != 0;
         self.continues_token.push(0);
         self.digits.push(0);
         self.continues_word.push(0);
     }
 
-    /// Appends the masks of the 64 bytes that follow the `previous` ones, and returns their classes.
-    #[inline]
+    /// Appends the masks of the 64 bytes that follow the `previous` ones. Returns their classes, and the rare bytes so far.
+    #[inline(always)]
     fn push_chunk(&mut self, chunk: &[u8; 64], previous: ChunkMasks) -> ChunkMasks {
-        let current = classify(chunk);
+        let mut current = classify(chunk);
+        current.special |= previous.special;
+        current.backslashes |= previous.backslashes;
         self.continues_token.push(continuations(current.alphanumerics, previous.alphanumerics));
         self.digits.push(current.digits);
         self.continues_word.push(continuations(current.letters(), previous.letters()));
@@ -313,6 +336,10 @@ fn set_bits(mut mask: u64) -> impl Iterator<Item = usize> {
 struct ChunkMasks {
     alphanumerics: u64,
     digits: u64,
+    /// The high bit of some lane is set if a byte is [`ESCAPE`] or not ASCII.
+    special: u8x16,
+    /// The same for a backslash.
+    backslashes: u8x16,
 }
 
 impl ChunkMasks {
@@ -324,24 +351,18 @@ impl ChunkMasks {
 
 #[inline]
 fn classify(chunk: &[u8; 64]) -> ChunkMasks {
-    // One flag byte per input byte lets the compiler auto-vectorize the loop.
-    let mut alnum = [0u8; 64];
-    let mut digit = [0u8; 64];
-    for ((byte, alnum), digit) in chunk.iter().zip(&mut alnum).zip(&mut digit) {
-        *digit = u8::from(byte.wrapping_sub(b'0') < 10);
-        *alnum = *digit | u8::from((byte | 0x20).wrapping_sub(b'a') < 26);
-    }
-    ChunkMasks { alphanumerics: pack_bits(&alnum), digits: pack_bits(&digit) }
-}
+    let mut masks = ChunkMasks::default();
+    for (index, bytes) in chunk.as_chunks::<16>().0.iter().enumerate() {
+        let bytes = u8x16::from_array(*bytes);
+        let digits = (bytes - u8x16::splat(b'0')).simd_le(u8x16::splat(9));
+        let letters = ((bytes | u8x16::splat(0x20)) - u8x16::splat(b'a')).simd_le(u8x16::splat(25));
+        masks.digits |= u64::from(digits.to_bitmask()) << (16 * index);
+        masks.alphanumerics |= u64::from((digits | letters).to_bitmask()) << (16 * index);
 
-/// Packs 64 bytes, each 0 or 1, into a bitmask.
-#[inline]
-fn pack_bits(flags: &[u8; 64]) -> u64 {
-    let words = flags.as_chunks::<8>().0.iter().enumerate();
-    words.fold(0, |packed, (i, word)| {
-        // The multiplication gathers the low bits of eight bytes in the top byte of the product.
-        packed | (u64::from_le_bytes(*word).wrapping_mul(0x0102_0408_1020_4080) >> 56) << (8 * i)
-    })
+        masks.special |= bytes | bytes.simd_eq(u8x16::splat(ESCAPE));
+        masks.backslashes |= bytes.simd_eq(u8x16::splat(b'\\'));
+    }
+    masks
 }
 
 #[cfg(test)]
@@ -359,6 +380,14 @@ mod tests {
                     (u64::from(b.is_ascii_alphanumeric()) << offset, u64::from(b.is_ascii_digit()) << offset);
                 let masks = classify(&chunk);
                 assert_eq!((masks.alphanumerics, masks.digits), expected, "{b}");
+
+                let mut page = PageMasks::default();
+                page.fill(&[&chunk[..], b"rest"].concat(), &[]);
+                assert_eq!(
+                    (page.is_plain, page.has_backslash),
+                    (b.is_ascii() && b != ESCAPE, b == b'\\'),
+                    "{b}"
+                );
             }
         }
     }
@@ -400,7 +429,7 @@ mod tests {
             let lengths: Vec<u32> = lines.iter().map(|l| l.len() as u32).collect();
             let (mut masks, mut found, mut expected, mut base) = (PageMasks::default(), vec![], vec![], 0);
             masks.fill(&lines.concat(), &lengths);
-            masks.for_each_term(&lines.concat(), |class, term| {
+            masks.for_each_term(&lines.concat(), None, |class, term| {
                 found.extend((class == TermClass::Word).then_some((term.start, term.len())));
             });
             for line in &lines {

@@ -19,9 +19,13 @@ use std::collections::BTreeMap;
 use std::ops::{BitAnd, Range};
 
 use serde::{Deserialize, Serialize};
+use skald_model::LabelsRef;
 
 use super::build::PageAnchors;
-use super::{ID_FILTER, IdToken, LENGTH_MASK, Sampling, bucket_index, bucket_key, id_tokens, with_escapes};
+use super::{
+    FoundAnchors, HAS_ESCAPES, ID_FILTER, IdToken, LENGTH_MASK, Sampling, bucket_index, bucket_key,
+    id_tokens, with_escapes,
+};
 use crate::block::error::{Result, corrupt};
 use crate::block::line_index::keys::Literal;
 use crate::block::line_index::{LineIndexKeys, MetadataText, PageMasks, PageProbe, PageSet, PageText};
@@ -58,6 +62,10 @@ impl FilterShape {
         Self { partitions, width: (bytes / u64::from(partitions)) as u32, flags: 0 }
     }
 
+    pub(super) fn unpartitioned(bytes: u32) -> Self {
+        Self { partitions: 1, width: bytes, flags: 0 }
+    }
+
     pub(crate) fn bytes(self) -> usize {
         self.partitions as usize * self.width as usize
     }
@@ -80,11 +88,34 @@ fn may_contain(partition: &[u8], hash: u64) -> bool {
 }
 
 /// The filter of one block.
+#[derive(Debug)]
 pub(crate) struct BlockFilter {
     pub(crate) shape: FilterShape,
     bits: Vec<u8>,
     /// How many more bytes of blobs may be indexed.
     blob_budget: usize,
+}
+
+/// Rows that are yet to be added to a [`BlockFilter`].
+#[derive(Default)]
+pub(super) struct PendingText {
+    lines: Vec<u8>,
+    metadata: MetadataText,
+    masks: PageMasks,
+    anchors: PageAnchors,
+}
+
+impl PendingText {
+    #[inline]
+    pub(super) fn push(&mut self, line: &[u8], metadata: LabelsRef<'_>) {
+        self.lines.extend_from_slice(line);
+        self.lines.push(b' ');
+        self.metadata.add_row(metadata);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.lines.len() + self.metadata.as_bytes().len()
+    }
 }
 
 impl BlockFilter {
@@ -102,32 +133,50 @@ impl BlockFilter {
     ) -> Result<()> {
         let mut buffers = Box::<ScanBuffers>::default();
         let mut decoder = BlockDecoder::new(meta, fetched, &mut buffers);
-        let mut masks = PageMasks::default();
-        let mut anchors = PageAnchors::default();
-        let mut lines = Vec::new();
-        let mut metadata = MetadataText::default();
-
+        let mut text = PendingText::default();
         for (_, page) in rows.split_by_page(meta) {
-            lines.clear();
-            metadata.clear();
             decoder.for_each_row(&page, |row| {
-                lines.extend_from_slice(row.line);
-                lines.push(b' ');
-                metadata.add_row(row.metadata);
+                text.push(row.line, row.metadata);
                 Ok(())
             })?;
-
-            masks.fill(&lines, &[]);
-            let text = PageText {
-                lines: &lines,
-                lengths: &[lines.len() as u32],
-                masks: &masks,
-                metadata: metadata.as_bytes(),
-            };
-            let flags = anchors.extract(&text, Sampling::Minimizers, &mut self.blob_budget);
-            self.add_page(&anchors.hashes, flags);
+            self.add_text(&mut text);
         }
         Ok(())
+    }
+
+    /// Adds the IDs in `text`, and empties it.
+    pub(super) fn add_text(&mut self, text: &mut PendingText) {
+        let PendingText { lines, metadata, masks, anchors } = text;
+        masks.fill(lines, &[]);
+        let page = PageText {
+            lines,
+            lengths: &[lines.len() as u32],
+            masks,
+            word_starts: None,
+            metadata: metadata.as_bytes(),
+        };
+        let flags = anchors.extract(&page, Sampling::Minimizers, &mut self.blob_budget);
+        self.add_page(&anchors.hashes, flags);
+
+        lines.clear();
+        metadata.clear();
+    }
+
+    /// Returns `false` if no line or structured metadata value that was added contains `token`.
+    pub(super) fn may_contain(&self, token: &IdToken) -> bool {
+        let has = |hash: &u64| {
+            may_contain(self.partition(bucket_index(bucket_key(*hash), self.shape.partitions)), *hash)
+        };
+        let found = FoundAnchors {
+            first: has(&token.first),
+            last: has(&token.last),
+            sampled: token.sampled.iter().all(has),
+        };
+        token.may_occur(self.shape.flags, found)
+    }
+
+    pub(super) fn has_escapes(&self) -> bool {
+        self.shape.flags & HAS_ESCAPES != 0
     }
 
     fn add_page(&mut self, anchors: &[u64], flags: u8) {

@@ -110,7 +110,7 @@ impl PageAnchors {
     pub(super) fn extract(&mut self, page: &PageText<'_>, sampling: Sampling, blob_budget: &mut usize) -> u8 {
         self.hashes.clear();
         let mut max_short_len = 0;
-        let mut flags = if has_escapes(page.lines) { HAS_ESCAPES } else { 0 };
+        let mut flags = if has_escapes(page) { HAS_ESCAPES } else { 0 };
         self.metadata_masks.fill(page.metadata, &[]);
 
         for (text, masks) in [(page.lines, page.masks), (page.metadata, &self.metadata_masks)] {
@@ -375,12 +375,16 @@ impl PostingLists {
 }
 
 /// Returns `true` if `lines` has a JSON escape for a byte that is normally written verbatim.
-pub(super) fn has_escapes(lines: &[u8]) -> bool {
-    memmem::find_iter(lines, br"\u00").any(|offset| {
-        // The two hexadecimal digits after `\u00` are the escaped byte.
-        let digits = lines.get(offset + 4..offset + 6).and_then(|digits| str::from_utf8(digits).ok());
-        digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(RequiredValue::is_verbatim)
-    })
+pub(super) fn has_escapes(page: &PageText<'_>) -> bool {
+    let lines = page.lines;
+    page.masks.has_backslash()
+        && memmem::find_iter(lines, br"\u00").any(|offset| {
+            // The two hexadecimal digits after `\u00` are the escaped byte.
+            let digits = lines.get(offset + 4..offset + 6).and_then(|digits| str::from_utf8(digits).ok());
+            digits
+                .and_then(|digits| u8::from_str_radix(digits, 16).ok())
+                .is_some_and(RequiredValue::is_verbatim)
+        })
 }
 
 /// Packs bits LSB first.

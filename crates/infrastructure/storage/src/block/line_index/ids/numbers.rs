@@ -82,7 +82,7 @@ impl IndexBuilder for NumberFilterBuilder {
         self.metadata_masks.fill(page.metadata, &[]);
         self.metadata_masks
             .for_each_number(page.metadata, |number| self.hashes.push(number_hash(&page.metadata[number])));
-        self.postings.add_page(&self.hashes, if has_escapes(page.lines) { HAS_ESCAPES } else { 0 });
+        self.postings.add_page(&self.hashes, if has_escapes(page) { HAS_ESCAPES } else { 0 });
     }
 
     fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {

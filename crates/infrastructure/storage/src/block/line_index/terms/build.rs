@@ -79,9 +79,9 @@ struct Occurrence {
 
 impl TermIndexBuilder {
     /// Indexes the lines or the structured metadata values of the current page.
-    fn add_terms(&mut self, text: &[u8], masks: &PageMasks, kind: TextKind) {
+    fn add_terms(&mut self, text: &[u8], masks: &PageMasks, word_starts: Option<&[u64]>, kind: TextKind) {
         let mut batch = Vec::with_capacity(PREFETCH_BATCH);
-        masks.for_each_term(text, |class, term| {
+        masks.for_each_term(text, word_starts, |class, term| {
             if !self.insert_recent(text, &term) || !class.is_indexed(&text[term.clone()]) {
                 return;
             }
@@ -185,12 +185,12 @@ impl IndexBuilder for TermIndexBuilder {
         self.page_terms.push(Vec::new());
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
-        self.add_terms(page.lines, page.masks, TextKind::Lines);
+        self.add_terms(page.lines, page.masks, page.word_starts, TextKind::Lines);
 
         // This skips terms that the lines have too. Those are indexed, or the page overflows for their class.
         let mut masks = std::mem::take(&mut self.metadata_masks);
         masks.fill(page.metadata, &[]);
-        self.add_terms(page.metadata, &masks, TextKind::Metadata);
+        self.add_terms(page.metadata, &masks, None, TextKind::Metadata);
         self.metadata_masks = masks;
 
         for hazard in Hazard::ALL.into_iter().filter(|hazard| page.has_hazard(*hazard)) {
