@@ -58,6 +58,8 @@ pub(crate) struct Tracker {
     pub(crate) is_news: bool,
     /// The timestamp from which they are. What only older entries show is history.
     news_since: Timestamp,
+    /// What that was before [`Self::close_news`].
+    closed_news_since: Option<Timestamp>,
     /// The same for [doubtful](Novelty::Doubtful) entries.
     is_doubtful: bool,
     doubtful_since: Timestamp,
@@ -144,6 +146,8 @@ impl Tracker {
             && !self.records.is_empty()
             && self.records.values().all(Record::has_ended)
         {
+            self.closed_news_since =
+                self.closed_news_since.into_iter().chain(self.is_news.then_some(self.news_since)).min();
             self.news_since = self.locator.last.saturating_add(1);
             self.doubtful_since = self.news_since;
         }
@@ -178,6 +182,11 @@ impl Tracker {
         }
         if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
+            // A late report can also make an earlier execution an incident.
+            if let Some(since) = self.closed_news_since.take_if(|_| arrival.has_alarm && !arrival.is_history)
+            {
+                self.news_since = self.news_since.min(since);
+            }
             // Even a repeated report is news if nothing was thought to be running.
             let is_over = |phase: Phase| phase.has_ended || phase.status == Status::Lost;
             if arrival.has_alarm || self.phases().all(is_over) {
@@ -564,6 +573,17 @@ mod tests {
             tracker.add_arrival(&repetition, interval, MINUTE);
             assert_eq!(tracker.requested_at.is_some(), phase.has_ended);
         }
+    }
+
+    #[test]
+    fn after_its_end_a_report_of_a_change_makes_all_its_live_executions_news_again() {
+        let mut tracker = Tracker { records: [(0, record(FAILED))].into(), ..Tracker::default() };
+        tracker.locator.last = 100;
+        tracker.add_novelty(Novelty::News, 50);
+        tracker.close_news();
+
+        tracker.add_arrival(&StreamArrival { has_alarm: true, ..report(90) }, Duration::from_secs(10), 200);
+        assert_eq!([40, 50].map(|time| tracker.novelty_at(time)), [Novelty::History, Novelty::News]);
     }
 
     #[test]

@@ -42,8 +42,6 @@ pub(crate) enum Subject {
     AnyCorrection,
     /// That the last message was a correction. It is only a mark, so that no digest holds back the next incident.
     Recovery,
-    /// That a digest has told of an incident after a correction. It is only a mark, so that a success is told.
-    Relapse,
 }
 
 impl Event {
@@ -150,7 +148,6 @@ impl Subject {
             Self::AnyIncident => "any incident".to_owned(),
             Self::AnyCorrection => "any correction".to_owned(),
             Self::Recovery => "recovery".to_owned(),
-            Self::Relapse => "relapse".to_owned(),
         };
         xxh3_64_with_seed(text.as_bytes(), run)
     }

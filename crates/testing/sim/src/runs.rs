@@ -74,7 +74,7 @@ pub fn run(seed: u64, print_events: bool) -> Outcome {
         let config = ClusterConfig { print_events, ..cluster_config(start, &programs) };
         let cluster = Box::pin(Cluster::start(config)).await;
         let tenants = tenants(&cluster);
-        let scripts = Script::generate(start, &tenants);
+        let scripts = Script::generate(start, &tenants, cluster.0.config.query_memory.max_query_bytes);
         for program in &programs {
             trace_event!(cluster.0.trace, "{program}");
         }

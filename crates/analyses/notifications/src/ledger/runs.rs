@@ -42,6 +42,8 @@ pub(super) struct Runs {
     owed_counts: BTreeMap<u64, u64>,
     /// The corrections that were read before their incident, by the key of the subject.
     early: BTreeMap<u64, Early>,
+    /// By the run.
+    relapses: BTreeMap<u64, Relapse>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -76,6 +78,18 @@ struct Early {
     read_at: Timestamp,
 }
 
+/// A run whose incidents go into a digest, after it was told to work again. It would get a correction for each start, so only one that
+/// lasts is told.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Relapse {
+    /// The key of the series of its last incident.
+    series: u64,
+    /// The correction of that incident.
+    correction: Option<Reference>,
+    /// When the correction is due, or else the time of the incident.
+    time: Timestamp,
+}
+
 /// Why an event gets no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Silence {
@@ -105,6 +119,7 @@ impl Ledger {
         let closed_failures = self.close_schedule(event);
         let decision = self.decide(event, closed_failures.is_some());
         if decision != Ok(Message::Correction) {
+            self.keep_correction_of_relapse(event);
             self.keep_early_correction(event, now);
         }
         let message = decision?;
@@ -201,13 +216,10 @@ impl Ledger {
 
     /// Returns `true` if `event` resolves an incident of which somebody may have heard, and not of its end.
     fn is_correction_due(&self, event: &Event) -> bool {
-        // A run that keeps crashing would get a correction for each start, so only its success counts.
-        let ends_relapse =
-            event.stored.run.status == Status::Succeeded && self.telling(event, Subject::Relapse).is_some();
         event.resolved().into_iter().any(|id| {
             match (self.telling(event, Subject::Correction(id)), self.telling(event, Subject::Incident(id))) {
                 (Some(correction), _) => correction == Telling::Owed,
-                (None, Some(incident)) => incident != Telling::Counted || ends_relapse,
+                (None, Some(incident)) => incident != Telling::Counted,
                 (None, None) => self.legacy_runs.get(&event.run).is_some_and(|legacy| legacy.is_open()),
             }
         })
@@ -288,6 +300,7 @@ impl Ledger {
 
     fn add_to_series(&mut self, event: &Event, reference: Reference) -> Result<(), Silence> {
         let recovery = self.runs.subjects.remove(&Subject::Recovery.key(event.run));
+        let relapse = self.runs.relapses.remove(&event.run);
         let series = self.runs.series.entry(series_key(event)).or_insert_with(|| Series::new(event));
         if series.alone < MAX_ALIKE {
             series.alone += 1;
@@ -297,7 +310,10 @@ impl Ledger {
         series.digest.add(reference);
         if recovery.is_some() {
             series.digest.due_at = series.digest.due_at.min(event.stored.time);
-            self.mark(event, Subject::Relapse, event.stored.time, Telling::Counted);
+        }
+        if recovery.is_some() || relapse.is_some() {
+            let relapse = Relapse { series: series_key(event), correction: None, time: event.stored.time };
+            self.runs.relapses.insert(event.run, relapse);
         }
         Err(Silence::InDigest)
     }
@@ -305,7 +321,7 @@ impl Ledger {
     fn add_correction(&mut self, event: &Event) {
         let time = event.stored.time;
         self.mark(event, Subject::Recovery, time, Telling::Counted);
-        self.runs.subjects.remove(&Subject::Relapse.key(event.run));
+        self.runs.relapses.remove(&event.run);
         self.runs.subjects.remove(&Subject::AnyCorrection.key(event.run));
         for id in event.resolved() {
             // It must not be forgotten before its incident.
@@ -362,6 +378,35 @@ impl Ledger {
         }
     }
 
+    /// Has the correction of a counted incident told at once after a success, and otherwise if no incident follows it for a while.
+    fn keep_correction_of_relapse(&mut self, event: &Event) {
+        let is_counted = |id| self.telling(event, Subject::Incident(id)) == Some(Telling::Counted);
+        let corrects = event.stored.corrects.is_some() && event.resolved().into_iter().any(is_counted);
+        let has_succeeded = event.stored.run.status == Status::Succeeded;
+        let Some(relapse) = self.runs.relapses.get_mut(&event.run) else { return };
+
+        if corrects {
+            relapse.correction = Some(reference(event, Message::Correction, None));
+            relapse.time = event.stored.time.plus(DIGEST_PERIOD);
+        }
+        if has_succeeded && relapse.correction.is_some() {
+            relapse.time = event.stored.time;
+        }
+    }
+
+    /// Returns the corrections of relapses that are due, each after the digest that it corrects.
+    fn take_ended_relapses(&mut self, now: Timestamp) -> Vec<Reference> {
+        let Runs { relapses, series, subjects, .. } = &mut self.runs;
+        let mut due = Vec::new();
+        for (run, relapse) in relapses.extract_if(.., |_, own| own.correction.is_some() && own.time <= now) {
+            let digest = series.get_mut(&relapse.series).map(|series| &mut series.digest);
+            due.extend(digest.and_then(|digest| digest.take(relapse.series, Timestamp::MAX)));
+            due.extend(relapse.correction);
+            subjects.insert(Subject::Recovery.key(run), Told { time: now, how: Telling::Counted });
+        }
+        due
+    }
+
     /// Keeps a correction for those of its incidents that may yet be told.
     fn keep_early_correction(&mut self, event: &Event, now: Timestamp) {
         let mut ids = event.resolved();
@@ -394,7 +439,7 @@ impl Ledger {
     pub(super) fn take_repeats_of_runs(&mut self, now: Timestamp) -> Vec<Reference> {
         self.runs.early.retain(|_, early| now.since(early.read_at) < EARLY_LIFETIME);
 
-        let mut due = Vec::new();
+        let mut due = self.take_ended_relapses(now);
         for (key, schedule) in &mut self.schedules {
             due.extend(schedule.take_digests(*key, now));
         }
@@ -403,7 +448,7 @@ impl Ledger {
     }
 
     pub(super) fn shrink_runs(&mut self) -> Vec<Reference> {
-        let Runs { subjects, forgotten_until, series, owed_counts, early } = &mut self.runs;
+        let Runs { subjects, forgotten_until, series, owed_counts, early, relapses } = &mut self.runs;
         let forgotten = remove_oldest(subjects, MAX_SUBJECTS, |told| told.time);
         owed_counts.retain(|key, _| subjects.contains_key(key));
         if let Some((_, newest)) = forgotten.last() {
@@ -412,6 +457,7 @@ impl Ledger {
         }
 
         remove_oldest(early, MAX_EARLY, |early| early.read_at);
+        remove_oldest(relapses, CAPACITY, |relapse| relapse.time);
         remove_oldest(&mut self.schedules, CAPACITY, |schedule| schedule.failed_at);
         let forgotten = remove_oldest(series, CAPACITY, |series| series.digest.due_at);
         forgotten
@@ -451,7 +497,8 @@ impl Ledger {
 
 impl Runs {
     pub(super) fn memory_bytes(&self) -> usize {
-        SUBJECT_BYTES * self.subjects.len() + ITEM_BYTES * (self.series.len() + self.early.len())
+        SUBJECT_BYTES * self.subjects.len()
+            + ITEM_BYTES * (self.series.len() + self.early.len() + self.relapses.len())
     }
 }
 

@@ -17,6 +17,8 @@ use crate::rng;
 
 /// The commands of a long sweep. They write more reports than a page has.
 const LONG_SWEEP: usize = 5400;
+/// The memory that `docs/analyses.md` states for examining them.
+const LONG_SWEEP_BYTES: u64 = LONG_SWEEP as u64 * (2 << 10);
 /// The seconds before a retry, on both sides of the grace time.
 const PAUSES: [i64; 7] = [1, 3, 9, 11, 20, 45, 180];
 
@@ -110,21 +112,23 @@ enum JobEnding {
 }
 
 impl Script {
-    /// Returns the scripts of a seed, each in one of `tenants`.
-    pub(super) fn generate(now: Timestamp, tenants: &[TenantId]) -> Vec<Self> {
+    /// Returns the scripts of a seed, each in one of `tenants`. Each can be examined within `max_query_bytes`.
+    pub(super) fn generate(now: Timestamp, tenants: &[TenantId], max_query_bytes: u64) -> Vec<Self> {
         let count = tenants.len().max(1 + rng::index(3));
         let scripts = tenants.iter().cycle().take(count).enumerate();
-        scripts.map(|(index, tenant)| Self::new(format!("4712{index:03}"), tenant.clone(), now)).collect()
+        scripts
+            .map(|(index, tenant)| Self::new(format!("4712{index:03}"), tenant.clone(), now, max_query_bytes))
+            .collect()
     }
 
-    fn new(name: String, tenant: TenantId, now: Timestamp) -> Self {
+    fn new(name: String, tenant: TenantId, now: Timestamp, max_query_bytes: u64) -> Self {
         let plot = match rng::below(200) {
             0..40 => Plot::Sequence,
             40..90 => Plot::Trials,
             90..140 => Plot::Retries,
             140..165 => Plot::CrashLoop,
-            165..184 => Plot::Sweep,
-            184 => Plot::LongSweep,
+            184 if max_query_bytes >= LONG_SWEEP_BYTES => Plot::LongSweep,
+            165..=184 => Plot::Sweep,
             _ => Plot::TimeLimit,
         };
         let followed = Setting::Followed { has_copy: rng::chance(0.5) };

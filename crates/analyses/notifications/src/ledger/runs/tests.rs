@@ -202,9 +202,19 @@ fn the_last_message_of_a_crash_loop_says_whether_the_run_works() {
     assert_eq!(ledger.add_event(&failure(0, 9, "a"), START), Err(Silence::InDigest));
     assert!(ledger.take_digest(START + 10 * MINUTE).is_empty());
 
-    let mut success = correction(0, 11, &[9]);
-    success.stored.run.status = Status::Succeeded;
-    assert_eq!(news(&ledger.add_event(&success, START).unwrap()[0]).message, Some(Message::Correction));
+    // A success is told at once, and a start when it has lasted. Each follows the digest that it corrects.
+    for (status, due) in [(Status::Succeeded, 11), (Status::Running, 26)] {
+        let mut ledger = reloaded(&ledger);
+        let mut recovery = correction(0, 11, &[9]);
+        recovery.stored.run.status = status;
+        assert!(ledger.add_event(&recovery, START).is_err());
+        assert!(ledger.take_digest(START + (due - 1) * MINUTE).is_empty());
+
+        let told =
+            Vec::from_iter(ledger.take_digest(START + due * MINUTE).iter().map(|told| news(told).message));
+        assert_eq!(told, [Some(Message::Incident), Some(Message::Correction)]);
+        assert!(ledger.take_digest(START + DAY).is_empty());
+    }
 }
 
 #[test]

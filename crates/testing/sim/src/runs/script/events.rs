@@ -135,7 +135,12 @@ impl<'a> Chronicle<'a> {
         let is_written_once = !self.conditions.may_repeat
             && !self.conditions.has_handover
             && self.conditions.deleted_at.is_none();
-        let openings = record.events.iter().filter(|event| event.kind == first.kind).count();
+        // The end of the run is another event than that of its execution, although it names the same incident.
+        let openings = record
+            .events
+            .iter()
+            .filter(|event| event.kind == first.kind && event.aside == first.aside)
+            .count();
         if is_written_once && follow_ups > 1 {
             Some("has several follow-ups")
         } else if is_written_once && openings > 1 && self.is_orderly() {
