@@ -86,7 +86,9 @@ struct Relapse {
     series: u64,
     /// The correction of that incident.
     correction: Option<Reference>,
-    /// When the correction is due, or else the time of the incident.
+    /// When it is due.
+    due_at: Timestamp,
+    /// The time of the last event that this accounts for. An earlier one may be read again, and changes nothing.
     time: Timestamp,
 }
 
@@ -312,7 +314,12 @@ impl Ledger {
             series.digest.due_at = series.digest.due_at.min(event.stored.time);
         }
         if recovery.is_some() || relapse.is_some() {
-            let relapse = Relapse { series: series_key(event), correction: None, time: event.stored.time };
+            let relapse = Relapse {
+                series: series_key(event),
+                correction: None,
+                due_at: Timestamp::MAX,
+                time: event.stored.time,
+            };
             self.runs.relapses.insert(event.run, relapse);
         }
         Err(Silence::InDigest)
@@ -383,14 +390,16 @@ impl Ledger {
         let is_counted = |id| self.telling(event, Subject::Incident(id)) == Some(Telling::Counted);
         let corrects = event.stored.corrects.is_some() && event.resolved().into_iter().any(is_counted);
         let has_succeeded = event.stored.run.status == Status::Succeeded;
-        let Some(relapse) = self.runs.relapses.get_mut(&event.run) else { return };
+        let relapse = self.runs.relapses.get_mut(&event.run);
+        let Some(relapse) = relapse.filter(|relapse| relapse.time < event.stored.time) else { return };
 
         if corrects {
             relapse.correction = Some(reference(event, Message::Correction, None));
-            relapse.time = event.stored.time.plus(DIGEST_PERIOD);
+            relapse.due_at = event.stored.time.plus(DIGEST_PERIOD);
+            relapse.time = event.stored.time;
         }
         if has_succeeded && relapse.correction.is_some() {
-            relapse.time = event.stored.time;
+            relapse.due_at = event.stored.time;
         }
     }
 
@@ -398,7 +407,7 @@ impl Ledger {
     fn take_ended_relapses(&mut self, now: Timestamp) -> Vec<Reference> {
         let Runs { relapses, series, subjects, .. } = &mut self.runs;
         let mut due = Vec::new();
-        for (run, relapse) in relapses.extract_if(.., |_, own| own.correction.is_some() && own.time <= now) {
+        for (run, relapse) in relapses.extract_if(.., |_, own| own.due_at <= now) {
             let digest = series.get_mut(&relapse.series).map(|series| &mut series.digest);
             due.extend(digest.and_then(|digest| digest.take(relapse.series, Timestamp::MAX)));
             due.extend(relapse.correction);

@@ -156,6 +156,7 @@ proptest! {
         }
 
         let mut counted = 0;
+        let mut late_corrections = BTreeSet::new();
         let mut alone = BTreeMap::<_, Vec<_>>::new();
         for ((run, cause, has_follow_up, is_resolved), minute) in stories.into_iter().zip(1..) {
             let positions = |subject: Subject| Vec::from_iter((0..told.len()).filter(|index| news(&told[*index]).identity == subject.key(run)));
@@ -170,13 +171,23 @@ proptest! {
             prop_assert_eq!(corrections.len(), usize::from(is_resolved && is_told));
             prop_assert!(corrections.iter().all(|position| *position > first[0]));
             counted += u64::from(!is_told);
+            late_corrections.extend((is_resolved && !is_told).then(|| Subject::Correction(Some(id(minute))).key(run)));
             alone.entry((run, cause)).or_default().push(is_told);
         }
 
         for series in alone.values() {
             prop_assert_eq!(series.iter().filter(|is_told| **is_told).count(), series.len().min(3));
         }
-        prop_assert_eq!(ledger.take_digest(START + DAY).iter().map(|digest| digest.count).sum::<u64>(), counted);
+        // A counted incident is corrected only after its digest, and at most once.
+        let mut digested = 0;
+        for reference in ledger.take_digest(START + DAY) {
+            if news(&reference).is_digest {
+                digested += reference.count;
+            } else {
+                prop_assert!(digested > 0 && late_corrections.remove(&news(&reference).identity));
+            }
+        }
+        prop_assert_eq!(digested, counted);
     }
 }
 
@@ -200,7 +211,8 @@ fn the_last_message_of_a_crash_loop_says_whether_the_run_works() {
 
     assert!(ledger.add_event(&correction(0, 8, &[7]), START).is_err());
     assert_eq!(ledger.add_event(&failure(0, 9, "a"), START), Err(Silence::InDigest));
-    assert!(ledger.take_digest(START + 10 * MINUTE).is_empty());
+    assert!(ledger.add_event(&correction(0, 8, &[7]), START).is_err(), "it is read again");
+    assert!(reloaded(&ledger).take_digest(START + 60 * MINUTE).is_empty());
 
     // A success is told at once, and a start when it has lasted. Each follows the digest that it corrects.
     for (status, due) in [(Status::Succeeded, 11), (Status::Running, 26)] {
