@@ -60,7 +60,7 @@ pub(crate) struct Tracker {
     news_since: Timestamp,
     /// What that was before [`Self::close_news`].
     closed_news_since: Option<Timestamp>,
-    /// The same for [doubtful](Novelty::Doubtful) entries.
+    /// Whether some of its entries were [doubtful](Novelty::Doubtful), and from which timestamp.
     is_doubtful: bool,
     doubtful_since: Timestamp,
     /// Whether it was only found again, and its events most likely account for all its entries.
